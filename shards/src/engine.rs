@@ -123,10 +123,6 @@ pub struct Core {
     /// Shards that the operator wants to go on from the replica here.
     recoveries: Vec<ShardId>,
     dirty: Vec<ShardId>,
-    /// Never used. raft-rs makes two vectors of entries of this size per proposal, and little else
-    /// has their size: where none is left, the allocator gives its page back, and takes another
-    /// for the next, which costs more than all that raft-rs does.
-    _page_keeper: Vec<raft::eraftpb::Entry>,
     /// Empty: memory for the shards that a turn looks at.
     shards_of_turn: Vec<ShardId>,
     work: Work,
@@ -202,7 +198,6 @@ impl Core {
             reads_asked: 0,
             recoveries: Vec::new(),
             dirty: Vec::new(),
-            _page_keeper: Vec::with_capacity(4),
             shards_of_turn: Vec::new(),
             work: Work::new(config.placement.replication()),
             held: Vec::new(),
@@ -688,7 +683,10 @@ impl Core {
             work: &mut self.work,
         };
         replica.persisted(persisted, &mut courier);
-        self.mark_dirty(shard);
+        // Mostly a follower has said all there is to say, and a leader waits for a follower.
+        if replica.has_ready() {
+            self.mark_dirty(shard);
+        }
     }
 
     fn take_admin(&mut self, command: AdminCommand) {

@@ -1,7 +1,7 @@
 //! The in-memory part of one group's Raft log, and raft-rs' view of it.
 //!
 //! raft-rs reads entries, terms and the snapshot's position through [`Storage`]; the replica
-//! appends what a `Ready` hands out. The durable copy is the business of the disk operations the
+//! appends what raft-rs has taken. The durable copy is the business of the disk operations the
 //! engine emits; this is the tail that replication and apply read from. It is bounded: applied
 //! entries are cut away by [`RaftLog::compact`].
 //!
@@ -9,9 +9,9 @@
 //! replica that joins later starts with nothing at all, and therefore always through a snapshot,
 //! because the members' configuration at the formation is not an entry of the log.
 //!
-//! Entries that raft-rs asks for in order to send them are copies. Committed ones, which it only
-//! hands back to be applied, come without the data of commands: who applies them reads it here,
-//! where it stays until then. So an entry of a megabyte is not copied to be read once.
+//! Entries that raft-rs asks for in order to send them are copies. Those that it only looks
+//! through for changes of the members come without the data of commands. Who applies an entry reads
+//! it here, so that one of a megabyte is not copied to be read once.
 //!
 //! raft-rs copies an entry several times on its way into the log and once per follower. The data of
 //! a long one it never sees: what it is given, keeps and hands out is a stub of a byte. Until the
@@ -123,9 +123,9 @@ struct Logged {
 }
 
 impl Logged {
-    fn new(entry: Entry) -> Self {
+    fn take(entry: &mut Entry) -> Self {
         let (index, term, entry_type) = (entry.index, entry.term, entry.entry_type());
-        Logged { index, term, entry_type, data: Data::Own(entry.data) }
+        Logged { index, term, entry_type, data: Data::Own(std::mem::take(&mut entry.data)) }
     }
 
     fn borrow(&self) -> EntryRef<'_> {
@@ -234,7 +234,7 @@ impl RaftLog {
         applied: (Index, Term),
         hard_state: HardState,
         conf_state: ConfState,
-        entries: Vec<Entry>,
+        mut entries: Vec<Entry>,
     ) -> Self {
         let log = RaftLog::default();
         {
@@ -243,7 +243,7 @@ impl RaftLog {
             state.conf_state = Rc::new(conf_state);
             state.base = (applied.0.0, applied.1.0);
             state.applied = state.base;
-            state.append(entries.into_iter().map(Logged::new));
+            state.append(entries.iter_mut().map(Logged::take));
         }
         log
     }
@@ -284,11 +284,6 @@ impl RaftLog {
         self.with_tail(Index(applied + 1), visit)
     }
 
-    /// Length of the data of the entry at `index` in bytes; zero if the log does not have it.
-    pub fn data_len(&self, index: Index) -> usize {
-        self.inner.state.borrow().entry(index).map_or(0, |entry| entry.data.len())
-    }
-
     /// Bytes of data of entries that raft-rs wants to send, of which it may have stubs.
     pub fn data_bytes(&self, entries: &[Entry]) -> usize {
         let state = self.inner.state.borrow();
@@ -299,17 +294,10 @@ impl RaftLog {
         entries.iter().map(length).sum()
     }
 
-    /// Visits the data of the entry at `index` in `term`, if the log has it. Meanwhile the log can
-    /// be read, and not changed.
-    pub fn with_data<T>(
-        &self,
-        index: Index,
-        term: Term,
-        visit: impl FnOnce(&[u8]) -> T,
-    ) -> Option<T> {
-        let state = self.inner.state.borrow();
-        let entry = state.entry(index).filter(|entry| entry.term == term.0)?;
-        Some(visit(&entry.data))
+    /// Visits the entry at `index`, if the log has it. Meanwhile the log can be read, and not
+    /// changed.
+    pub fn with_entry<T>(&self, index: Index, visit: impl FnOnce(EntryRef<'_>) -> T) -> Option<T> {
+        self.inner.state.borrow().entry(index).map(|entry| visit(entry.borrow()))
     }
 
     /// Keeps the data of long entries that raft-rs is about to be given, and makes stubs of them.
@@ -374,17 +362,21 @@ impl RaftLog {
     }
 
     /// Appends `entries`, all that raft-rs has and the log has not, replacing what stands at their
-    /// indices and after. What is aside and not among them raft-rs has not taken, and is forgotten.
+    /// indices and after. They are left without their data. What is aside and not among them
+    /// raft-rs has not taken, and is forgotten.
     ///
     /// # Panics
     /// If they would leave a hole or replace what has been cut away: raft-rs never asks for it. If
     /// a stub's data is not aside.
-    pub fn append(&self, entries: Vec<Entry>) {
+    pub fn append(&self, entries: &mut [Entry]) {
         let mut state = self.inner.state.borrow_mut();
+        if entries.is_empty() && state.aside.is_empty() {
+            return;
+        }
         let mut aside = std::mem::take(&mut state.aside);
-        state.append(entries.into_iter().map(|entry| {
-            let long = is_stub(&entry).then(|| aside.remove(&(entry.index, entry.term)));
-            let mut logged = Logged::new(entry);
+        state.append(entries.iter_mut().map(|entry| {
+            let long = is_stub(entry).then(|| aside.remove(&(entry.index, entry.term)));
+            let mut logged = Logged::take(entry);
             if let Some(data) = long {
                 assert!(data.is_some(), "the data of entry {} is gone", logged.index);
                 logged.data = Data::Shared(data.unwrap_or_default());
@@ -566,8 +558,8 @@ mod tests {
     #[test]
     fn a_conflict_replaces_the_tail_and_the_bytes_follow() {
         let log = RaftLog::formed(vec![1]);
-        log.append(vec![entry(2, 1), entry(3, 1), entry(4, 1)]);
-        log.append(vec![entry(3, 2)]);
+        log.append(&mut [entry(2, 1), entry(3, 1), entry(4, 1)]);
+        log.append(&mut [entry(3, 2)]);
         assert_eq!(log.last(), Index(3));
         assert_eq!(log.term_at(Index(3)), Some(Term(2)));
         assert_eq!(log.bytes(), 2 * (10 + ENTRY_OVERHEAD_BYTES));
@@ -578,14 +570,13 @@ mod tests {
         let log = RaftLog::formed(vec![1]);
         let mut change = entry(3, 1);
         change.set_entry_type(EntryType::EntryConfChange);
-        log.append(vec![entry(2, 1), change.clone()]);
+        log.append(&mut [entry(2, 1), change.clone()]);
         let entries = |can_async| log.entries(2, 4, None, GetEntriesContext::empty(can_async));
         assert_eq!(entries(true).expect("entries"), [entry(2, 1), change.clone()]);
         let bare = Entry { data: Vec::new(), ..entry(2, 1) };
         assert_eq!(entries(false).expect("entries"), [bare, change]);
-        assert_eq!(log.with_data(Index(2), Term(1), <[u8]>::to_vec), Some(vec![0; 10]));
-        assert_eq!(log.with_data(Index(2), Term(2), <[u8]>::to_vec), None, "another entry");
-        assert_eq!((log.data_len(Index(2)), log.data_len(Index(4))), (10, 0));
+        assert_eq!(log.with_entry(Index(2), |entry| entry.data.to_vec()), Some(vec![0; 10]));
+        assert_eq!(log.with_entry(Index(4), |entry| entry.index), None);
     }
 
     #[test]
@@ -601,12 +592,12 @@ mod tests {
         assert_eq!(given, [entry(2, 1), as_stub(&long(3, 1)), whole[2].clone()]);
         for is_appended in [false, true] {
             if is_appended {
-                log.append(given.to_vec());
+                log.append(&mut given.to_vec());
             }
             let data = log.take_data(&mut given.clone()).expect("all of it is there");
             assert!(data.iter().eq(whole.iter().map(|entry| &entry.data)), "{is_appended}");
         }
-        assert_eq!(log.with_data(Index(3), Term(1), <[u8]>::to_vec), Some(vec![3; 11]));
+        assert_eq!(log.with_entry(Index(3), |entry| entry.data.to_vec()), Some(vec![3; 11]));
         assert_eq!(
             log.with_tail(Index(3), |entries| entries.map(EntryRef::to_entry).collect::<Vec<_>>()),
             [long(3, 1), whole[2].clone()]
@@ -624,7 +615,7 @@ mod tests {
         log.lay_aside(&mut refused);
         let mut taken = [entry(2, 2)];
         log.lay_aside(&mut taken);
-        log.append(taken.to_vec());
+        log.append(&mut taken.to_vec());
         assert_eq!(log.take_data(&mut refused.clone()), None);
         assert_eq!(log.aside_bytes(), 0);
         assert!(log.take_data(&mut taken.clone()).is_some());
@@ -633,14 +624,14 @@ mod tests {
         assert_eq!(log.take_data(&mut [taken, refused]), None, "one of them is gone");
         log.lay_aside(&mut [entry(4, 2)]);
         assert_eq!(log.aside_bytes(), 10);
-        log.append(Vec::new());
+        log.append(&mut []);
         assert_eq!(log.aside_bytes(), 0);
     }
 
     #[test]
     fn compaction_stops_at_what_is_applied_and_needed() {
         let log = RaftLog::formed(vec![1]);
-        log.append((2..=9).map(|index| entry(index, 1)).collect());
+        log.append(&mut (2..=9).map(|index| entry(index, 1)).collect::<Vec<_>>());
         log.compact(Index(9), 0);
         assert_eq!(log.first_index().expect("an index"), 2, "nothing is applied");
         log.set_applied(Index(6), Term(1));

@@ -118,7 +118,8 @@ impl Courier<'_> {
         }
     }
 
-    fn put(&mut self, shard: ShardId, (to, lane): (Address, Lane), message: &Message) {
+    /// Puts a Raft message into a frame as it is.
+    pub fn put(&mut self, shard: ShardId, (to, lane): (Address, Lane), message: &Message) {
         if let Some(frame) = self.outbox.frame(to, lane) {
             frame.raft(shard, message);
         }

@@ -1,10 +1,10 @@
 //! One member of one shard's Raft group: raft-rs around a store.
 //!
 //! A turn calls [`Replica::end_turn`] once: it proposes what was gathered as one entry, starts a
-//! round for the gathered reads, and works off raft-rs' readies: messages leave at once, entries
-//! go to the log and to the disk operation of the turn, committed entries are applied, and what
-//! became of each command is handed to the [`Courier`]. Applying is the only place where the store
-//! changes.
+//! round for the gathered reads, and works off what raft-rs has [`ready`]: messages leave at once,
+//! entries go to the log and to the disk operation of the turn, committed entries are applied, and
+//! what became of each command is handed to the [`Courier`]. Applying is the only place where the
+//! store changes.
 //!
 //! Invariants:
 //! - Nothing is proposed and no read round starts unless this replica leads: raft-rs forwards or
@@ -22,6 +22,7 @@
 //! - work for a shard that nothing has happened to.
 
 mod apply;
+mod backlog;
 mod comparison;
 mod following;
 mod gathering;
@@ -29,6 +30,7 @@ mod inspect;
 mod lanes;
 mod office;
 mod quarantine;
+mod ready;
 mod salvage;
 #[cfg(test)]
 mod tests;
@@ -40,9 +42,10 @@ mod wrong;
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use raft::eraftpb::{Entry, Message, MessageType};
+use raft::eraftpb::{HardState, Message, MessageType};
 use raft::{Config, RawNode, ReadOnlyOption, StateRole};
 
+use self::backlog::Backlog;
 use self::comparison::Comparison;
 use self::following::Asked;
 use self::gathering::{Gathered, Proposed};
@@ -51,10 +54,11 @@ use self::lanes::LongMessages;
 pub use self::lanes::long_bytes_min;
 use self::office::{CAUGHT_UP_ENTRIES, SILENT_TICKS_MAX, heartbeat_ticks};
 use self::quarantine::Quarantine;
+pub use self::ready::Persisting;
 use self::touching::TOUCHES_PER_TICK;
 use self::waiting::SpareLists;
 use super::follower_reads::FollowerReads;
-use super::journal::{Journal, Waiting as Unwritten};
+use super::journal::Journal;
 use super::lease::Lease;
 use super::reads::{ReadBatch, Reads};
 use super::transfers::Arrived;
@@ -78,8 +82,6 @@ const GATHERED_BYTES_MAX: usize = 32 << 20;
 const HELD_BYTES_MAX: usize = 64 << 10;
 /// Messages of appended entries carry at most this much, but for a single entry.
 pub const MESSAGE_BYTES_MAX: u64 = 1 << 20;
-/// Committed bytes that wait to be applied. With more, nothing further is taken from raft-rs.
-const COMMITTED_BYTES_MAX: usize = 1 << 20;
 /// Appends on their way to one follower.
 const INFLIGHT_MESSAGES_MAX: usize = 256;
 /// How old the last stamp may get while there are deadlines. A replica that comes back knows time
@@ -88,21 +90,8 @@ const IDLE_STAMP_INTERVAL_MS: u64 = 5_000;
 /// Who lacks entries older than so many ticks (250 ms) does not keep up, and is handed no
 /// leadership.
 const KEEPS_UP_TICKS: usize = 5;
-/// A vector of messages with room for more is not kept.
-const MAILBOX_MESSAGES_MAX: usize = 16;
 /// Readies worked off in one turn before other shards get theirs.
 const READIES_PER_TURN: usize = 8;
-
-/// A ready that waits for the log.
-#[derive(Debug)]
-pub struct Persisting {
-    /// Whose.
-    pub shard: ShardId,
-    /// The replica; a later one in its place must not take it for its own.
-    pub id: ReplicaId,
-    ready: u64,
-    messages: Vec<Message>,
-}
 
 /// A snapshot that has arrived whole and waits for raft-rs to accept it.
 #[derive(Debug)]
@@ -155,9 +144,7 @@ pub struct Replica {
     removal_wanted: bool,
     /// Whether it may propose one such entry.
     removal_allowed: bool,
-    /// Committed, and not applied yet. The data of commands is in the log.
-    committed: VecDeque<Entry>,
-    committed_bytes: usize,
+    backlog: Backlog,
     /// Touches that may still be proposed, or sent to the leader, in this tick.
     touch_allowance: usize,
     /// Ticks for which touches have waited that no command took along.
@@ -170,6 +157,12 @@ pub struct Replica {
     /// Whether what is persisted must reach a disk first. In memory it is there at once.
     awaits_disk: bool,
     unpersisted: usize,
+    /// What must not be said before that, in order.
+    held_messages: VecDeque<Message>,
+    /// Term, vote and commit index as they were last taken from raft-rs.
+    recorded: HardState,
+    /// Whether raft-rs has an entry that it was not asked to send.
+    has_unsent_proposal: bool,
     staged: Option<Staged>,
     /// Ticks for which a replica that came back with its log says nothing to candidates.
     muted_ticks: u32,
@@ -286,7 +279,6 @@ impl Replica {
             // per entry and follower.
             skip_bcast_commit: true,
             batch_append: true,
-            max_committed_size_per_ready: COMMITTED_BYTES_MAX as u64,
             ..Config::default()
         };
         log.make_stubs_from(config.stub_bytes_min);
@@ -305,6 +297,7 @@ impl Replica {
             nodes,
             election_ticks,
             formation,
+            recorded: raw.raft.hard_state(),
             raw,
             log,
             store: Box::new(Store::new(settings)),
@@ -327,8 +320,7 @@ impl Replica {
             key_secret: attempts.next() | 1,
             removal_wanted: false,
             removal_allowed: false,
-            committed: VecDeque::new(),
-            committed_bytes: 0,
+            backlog: Backlog::behind(applied.0),
             touch_allowance: TOUCHES_PER_TICK,
             touch_ticks: 0,
             reads: Reads::new(attempts.next()),
@@ -337,6 +329,8 @@ impl Replica {
             questions: Vec::new(),
             awaits_disk: config.durability == Durability::Fsync,
             unpersisted: 0,
+            held_messages: VecDeque::new(),
+            has_unsent_proposal: false,
             staged: None,
             muted_ticks: 0,
             held_votes: Vec::new(),
@@ -604,6 +598,7 @@ impl Replica {
             let _ = self.raw.campaign();
         }
         self.lease.tick();
+        self.backlog.tick();
         if defect::is(Defect::EvictionOnFollowersOwn) && !self.leads() {
             self.store.evict_to(self.store.bytes_max() / 10 * 9);
         }
@@ -694,8 +689,8 @@ impl Replica {
             }
             self.ask_leader(courier);
             self.follow_commit();
-            let has_ready = self.raw.has_ready();
-            if has_ready && self.committed_bytes < COMMITTED_BYTES_MAX {
+            let has_ready = self.has_ready();
+            if has_ready && !self.backlog.is_full() {
                 self.work_off_ready(now, journal, courier);
             } else {
                 self.apply(now, courier);
@@ -704,7 +699,7 @@ impl Replica {
             self.run_follower_reads(courier);
             self.note_office(courier);
             if !has_ready || !self.has_to_go_on() {
-                return !self.committed.is_empty();
+                return self.has_to_apply();
             }
         }
         true
@@ -714,7 +709,7 @@ impl Replica {
     fn has_to_go_on(&self) -> bool {
         let is_asked = self.reads.is_gathering() || !self.questions.is_empty();
         let serves = self.leads() && (is_asked || self.has_to_propose());
-        serves || !self.follower_reads.is_empty() || self.raw.has_ready()
+        serves || !self.follower_reads.is_empty() || self.has_ready()
     }
 
     /// A new leader's clock goes on from the last stamp in its log, also where that is not applied
@@ -769,11 +764,7 @@ impl Replica {
             let index = Index(self.raw.raft.raft_log.last_index() + 1);
             let term = Term(self.raw.raft.term);
             let data = self.log.lay_data_aside(index, term, data);
-            if self.raw.propose(Vec::new(), data).is_err() {
-                // raft-rs drops proposals of a leader that was removed or hands over; this
-                // replica checked for both, and otherwise sets no limit of raft-rs' own.
-                unreachable!("a leader's proposal was dropped");
-            }
+            self.propose(data);
             self.stamp_wanted = false;
             (self.removal_wanted, self.removal_allowed) = (false, false);
             // What waits for this stamp came in before this entry's commands, like other reads.
@@ -839,96 +830,10 @@ impl Replica {
         }
     }
 
-    fn work_off_ready(&mut self, now: Now, journal: &mut Journal, courier: &mut Courier<'_>) {
-        let mut ready = self.raw.ready();
-        self.send_all(ready.take_messages(), courier);
-        let mut must_persist = false;
-        if !ready.snapshot().is_empty() {
-            let metadata = ready.snapshot().get_metadata();
-            let (index, term) = (Index(metadata.index), Term(metadata.term));
-            let conf_state = metadata.get_conf_state().clone();
-            self.restore(now, (index, term), conf_state, journal, courier);
-            must_persist = true;
-        }
-        let entries = ready.take_entries();
-        must_persist |= !entries.is_empty();
-        if defect::is(Defect::NotDoneForTruncated)
-            && let Some(first) = entries.first()
-        {
-            self.disown_truncated((Index(first.index), Term(first.term)), courier);
-        }
-        let first = entries.first().map(|entry| Index(entry.index));
-        self.log.append(entries);
-        if let Some(writer) = journal.writer()
-            && let Some(first) = first
-        {
-            self.log.with_tail(first, |entries| writer.entries(self.shard, entries));
-        }
-        if let Some(hard_state) = ready.hs() {
-            must_persist |= ready.must_sync();
-            if let Some(writer) = journal.writer() {
-                writer.hard_state(self.shard, hard_state);
-            }
-            self.log.set_hard_state(hard_state.clone());
-        }
-        let messages = ready.take_persisted_messages();
-        let committed = ready.take_committed_entries();
-        let read_states = ready.take_read_states();
-        let number = ready.number();
-        self.raw.advance_append_async(ready);
-        let awaits_disk = self.awaits_disk && !defect::is(Defect::SkippedSync);
-        if awaits_disk && (must_persist || self.unpersisted > 0) {
-            self.unpersisted += 1;
-            let (shard, id) = (self.shard, self.me);
-            let waiting = Unwritten::Ready(Persisting { shard, id, ready: number, messages });
-            match must_persist {
-                true => journal.wait(waiting),
-                false => journal.wait_behind(waiting),
-            }
-        } else {
-            self.raw.on_persist_ready(number);
-            self.send_all(messages, courier);
-        }
-        let data_len = |entry: &Entry| self.log.data_len(Index(entry.index));
-        self.committed_bytes += committed.iter().map(data_len).sum::<usize>();
-        self.committed.extend(committed);
-        self.apply(now, courier);
-        for state in read_states {
-            if let Some(attempt) = self.attempt_of(&state.request_ctx) {
-                let (term, index) = (Term(self.raw.raft.term), Index(state.index));
-                let Some(confirmed) = self.reads.confirm(attempt, index) else { continue };
-                courier.counts.quorum += confirmed.reads as u64;
-                self.answer_round(now, index, courier);
-                if self.leads() {
-                    self.lease.extend(term, confirmed.asked_at);
-                }
-            }
-        }
-    }
-
     fn attempt_of(&self, context: &[u8]) -> Option<u64> {
         let (me, rest) = context.split_first_chunk::<8>()?;
         let attempt = rest.get(2..)?.first_chunk::<8>()?;
         (u64::from_le_bytes(*me) == self.me.0).then(|| u64::from_le_bytes(*attempt))
-    }
-
-    /// A disk operation of an earlier turn has ended well.
-    pub fn persisted(&mut self, persisted: Persisting, courier: &mut Courier<'_>) {
-        self.unpersisted -= 1;
-        self.raw.on_persist_ready(persisted.ready);
-        self.send_all(persisted.messages, courier);
-    }
-
-    /// Sends messages, and hands their vector back to raft-rs, which would make a new one for the
-    /// next: four messages are more than a kilobyte, which allocators are not quick about.
-    fn send_all(&mut self, mut messages: Vec<Message>, courier: &mut Courier<'_>) {
-        for message in messages.drain(..) {
-            courier.send(self, self.shard, message);
-        }
-        let mailbox = &mut self.raw.raft.msgs;
-        if mailbox.capacity() == 0 && messages.capacity() <= MAILBOX_MESSAGES_MAX {
-            *mailbox = messages;
-        }
     }
 
     /// Returns commands that were not proposed, and reads, to where they came from.

@@ -68,7 +68,7 @@ impl Candidates {
 impl Store {
     /// Brings what writes to `keys` will need into the caches; at most [`WARM_COMMANDS_MAX`] of
     /// them.
-    fn warm_writes<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+    pub(crate) fn warm_writes<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         self.warm_hashes(keys.map(|key| self.hash(key)));
     }
 

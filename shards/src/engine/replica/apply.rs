@@ -12,7 +12,7 @@
 use raft::ProgressState;
 use raft::eraftpb::{ConfChange, Entry, EntryType};
 
-use super::{Proposed, Replica};
+use super::{Backlog, Proposed, Replica};
 use crate::command::Command;
 use crate::contract::{Event, Now};
 use crate::defect::{self, Defect};
@@ -21,6 +21,7 @@ use crate::engine::reads::ReadBatch;
 use crate::engine::{Courier, Parcel};
 use crate::entry::EntryReader;
 use crate::ids::{Index, Millis, Term, Version};
+use crate::raft_log::EntryRef;
 use crate::reply::Status;
 use crate::store::{Ahead, Answer, Opening, ReadOutcome, ShardClock};
 use crate::upkeep;
@@ -52,8 +53,7 @@ impl Replica {
         self.log.restore(index, term, conf_state);
         self.store.replace_with(*staged.store);
         // The snapshot stands for what was not applied yet, too.
-        self.committed.clear();
-        self.committed_bytes = 0;
+        self.backlog = Backlog::behind(index);
         self.clock = ShardClock::resume(self.store.stamp(), now);
         self.formation = Some(staged.formation);
         self.applied = (index, term);
@@ -79,45 +79,70 @@ impl Replica {
         self.note_membership(courier);
     }
 
+    /// Whether something is committed that is to be applied now.
+    pub(super) fn has_to_apply(&self) -> bool {
+        let is_awaited = || {
+            self.leads()
+                || !self.follower_reads.is_empty()
+                || !self.watched.is_empty()
+                || self.proposed_bytes > 0
+        };
+        !self.backlog.is_empty() && (!self.backlog.awaits_company() || is_awaited())
+    }
+
     /// Applies what is committed, as far as the turn's share of work allows.
     pub(super) fn apply(&mut self, now: Now, courier: &mut Courier<'_>) {
-        let mut last = None;
-        while self.stopped.is_none() && !self.committed.is_empty() && courier.work.may_apply() {
-            let Some(entry) = self.committed.pop_front() else { break };
-            let data_len = self.log.data_len(Index(entry.index));
-            self.committed_bytes -= data_len;
-            let removed = self.store.expired() + self.store.evicted();
-            let rewritten = self.store.rewritten_bytes();
-            let (index, term) = (Index(entry.index), Term(entry.term));
-            let own = self.take_own(index, term, courier);
-            match entry.entry_type() {
-                EntryType::EntryNormal => {
-                    if let Err(reason) = self.apply_data(now, (index, term), own, courier) {
-                        self.stop(reason, courier);
-                        return;
-                    }
-                }
-                EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
-                    if let Err(reason) = self.apply_change(&entry) {
-                        self.stop(reason, courier);
-                        return;
-                    }
-                    self.log.set_applied(index, term);
-                    self.note_membership(courier);
-                }
-            }
-            self.applied = (index, term);
-            self.log.set_applied(index, term);
-            self.note_applied(courier);
-            let removed = self.store.expired() + self.store.evicted() - removed;
-            let rewritten = self.store.rewritten_bytes() - rewritten;
-            courier.work.spend(removed, data_len + rewritten as usize);
-            last = Some(index);
+        if !self.has_to_apply() {
+            return;
         }
-        if let Some(last) = last {
-            self.raw.advance_apply_to(last.0);
+        if self.backlog.is_company() {
+            self.log.with_unapplied(|entries| {
+                let committed = entries.take(self.backlog.entries());
+                let readers = committed.filter_map(|entry| EntryReader::new(entry.data).ok());
+                self.store.warm_writes(readers.flat_map(|reader| reader.keys()));
+            });
+        }
+        let before = self.applied.0;
+        while self.stopped.is_none() && !self.backlog.is_empty() && courier.work.may_apply() {
+            if let Err(reason) = self.apply_next(now, courier) {
+                return self.stop(reason, courier);
+            }
+        }
+        if self.applied.0 > before {
+            self.raw.advance_apply_to(self.applied.0.0);
             self.compact();
         }
+    }
+
+    /// Applies the first entry of the backlog.
+    fn apply_next(&mut self, now: Now, courier: &mut Courier<'_>) -> Result<(), String> {
+        let index = Index(self.applied.0.0 + 1);
+        let removed = self.store.expired() + self.store.evicted();
+        let rewritten = self.store.rewritten_bytes();
+        let found = self.log.clone().with_entry(index, |entry| {
+            self.backlog.pop(entry.data.len());
+            let own = self.take_own(index, Term(entry.term), courier);
+            let change = match entry.entry_type {
+                EntryType::EntryNormal => self.apply_data(now, entry, own, courier).map(|()| None),
+                // It changes the log, which is being read here.
+                _ => Ok(Some(entry.to_entry())),
+            };
+            (Term(entry.term), entry.data.len(), change)
+        });
+        let (term, data_len, change) =
+            found.ok_or_else(|| format!("entry {index} is committed and not in the log"))?;
+        if let Some(change) = change? {
+            self.apply_change(&change)?;
+            self.log.set_applied(index, term);
+            self.note_membership(courier);
+        }
+        self.applied = (index, term);
+        self.log.set_applied(index, term);
+        self.note_applied(courier);
+        let removed = self.store.expired() + self.store.evicted() - removed;
+        let rewritten = self.store.rewritten_bytes() - rewritten;
+        courier.work.spend(removed, data_len + rewritten as usize);
+        Ok(())
     }
 
     /// Whether it leads, and more is to be removed than entries that it would propose anyway do.
@@ -168,26 +193,22 @@ impl Replica {
         own
     }
 
-    /// Applies what the log has at a committed index. What a leader begins its term with is empty.
+    /// Applies an entry of commands. What a leader begins its term with is empty.
     fn apply_data(
         &mut self,
         now: Now,
-        (index, term): (Index, Term),
+        entry: EntryRef<'_>,
         own: Option<Proposed>,
         courier: &mut Courier<'_>,
     ) -> Result<(), String> {
-        let log = self.log.clone();
-        let applied = log.with_data(index, term, |data| match data.is_empty() {
-            true => Ok(()),
-            false => {
-                self.apply_commands(now, index, data, own, courier)?;
-                if !self.watched.is_empty() {
-                    self.tell_watched(data, courier);
-                }
-                Ok(())
-            }
-        });
-        applied.unwrap_or_else(|| Err(format!("entry {index} is committed and not in the log")))
+        if entry.data.is_empty() {
+            return Ok(());
+        }
+        self.apply_commands(now, Index(entry.index), entry.data, own, courier)?;
+        if !self.watched.is_empty() {
+            self.tell_watched(entry.data, courier);
+        }
+        Ok(())
     }
 
     fn apply_commands(

@@ -60,6 +60,7 @@ impl Replica {
         }
         let Ok((command, _)) = Command::decode(parcel.command) else { return false };
         let view = self.view();
+        self.backlog.note_reader();
         let stamp = self.store.stamp();
         if let ReadOutcome::Done(outcome) = self.store.read(&command, stamp) {
             self.operations += 1;
@@ -158,6 +159,9 @@ impl Replica {
 
     /// Runs the reads whose point is applied.
     pub(super) fn run_follower_reads(&mut self, courier: &mut Courier<'_>) {
+        if self.follower_reads.is_empty() {
+            return;
+        }
         for batch in self.follower_reads.take_refused() {
             self.leave_to_leader(&batch, courier);
         }

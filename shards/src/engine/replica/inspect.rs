@@ -18,11 +18,6 @@ const MEMBERS_MAX: u64 = 16;
 const OPENING_BYTES_MAX: usize = 16 + 8 * MEMBERS_MAX as usize;
 
 impl Replica {
-    /// Whether something follows from what raft-rs was told.
-    pub fn has_ready(&self) -> bool {
-        self.raw.has_ready()
-    }
-
     /// What a checkpoint at the applied index says beside the store; `None` for a replica that was
     /// not taken in.
     pub fn checkpoint_head(&self) -> Option<CheckpointHead> {
@@ -106,7 +101,7 @@ impl Replica {
         held.proposed_bytes += self.proposed_bytes;
         held.undecided += self.doubtful.len() + self.proposed.len() + self.reads.len();
         held.rounds += self.raw.raft.read_only.pending_read_index.len();
-        held.committed_bytes += self.committed_bytes;
+        held.committed_bytes += self.backlog.bytes();
         held.aside_bytes += self.log.aside_bytes();
         held.log_bytes += self.log.bytes();
     }

@@ -123,6 +123,11 @@ impl Span {
 }
 
 impl LongMessages {
+    /// Whether none is on its way to anybody.
+    pub fn is_empty(&self) -> bool {
+        self.spans.is_empty()
+    }
+
     /// Notes that time passes.
     pub fn tick(&mut self) {
         self.spans.iter_mut().for_each(|span| span.ticks += 1);
@@ -224,7 +229,7 @@ impl Replica {
             return Lane::Turn;
         }
         // Most appends are short, and have nothing long before them.
-        if self.long_messages.spans.is_empty()
+        if self.long_messages.is_empty()
             && self.log.data_bytes(&message.entries) < self.long_bytes_min()
         {
             return Lane::Turn;

@@ -1,0 +1,146 @@
+//! The entries that are committed and not applied, and whether they may wait for company.
+//!
+//! They stay in the log; here is only how far they go. A write that is applied alone misses the
+//! processor's caches several times, one miss after the other, while the leader waits for the
+//! acknowledgement of the same turn. So a follower that is sent many short entries, and that nobody
+//! reads from, applies some of them together ([`Store::warm_writes`](crate::store::Store)).
+//!
+//! Invariants: nothing waits for company beyond the next tick, and no change of the members waits
+//! at all. What an entry does never depends on when it is applied.
+
+use raft::eraftpb::EntryType;
+
+use crate::ids::Index;
+use crate::raft_log::RaftLog;
+
+/// Bytes that may wait to be applied. With more, nothing further is taken from raft-rs.
+const BYTES_MAX: usize = 1 << 20;
+/// So many entries are company enough,
+const COMPANY_ENTRIES: usize = 16;
+/// and so are this many bytes: about as many small commands as are warmed at once.
+const COMPANY_BYTES: usize = 2 << 10;
+/// Longer entries have commands enough to be warmed by themselves, or gain nothing by it.
+const SHORT_ENTRY_BYTES_MAX: usize = 512;
+/// Ticks for which nothing waits after somebody has read what happened to be applied (10 s).
+const READER_TICKS: u32 = 200;
+
+/// See the module's description.
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    last: Index,
+    entries: usize,
+    bytes: usize,
+    /// Short entries of commands in a row that have come since the last tick.
+    streak: usize,
+    reader_ticks: u32,
+}
+
+impl Backlog {
+    /// Nothing waits behind `applied`.
+    pub fn behind(applied: Index) -> Self {
+        Backlog { last: applied, ..Backlog::default() }
+    }
+
+    /// The last entry that was taken in.
+    pub fn last(&self) -> Index {
+        self.last
+    }
+
+    pub fn entries(&self) -> usize {
+        self.entries
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.entries == 0
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.bytes >= BYTES_MAX
+    }
+
+    /// Takes in the entries of `log` up to `committed`, as long as it is not full.
+    pub fn extend_to(&mut self, committed: Index, log: &RaftLog) {
+        while self.last < committed && !self.is_full() {
+            let index = Index(self.last.0 + 1);
+            let shape = log.with_entry(index, |entry| (entry.entry_type, entry.data.len()));
+            // Who applies an entry that is not there stops the replica.
+            let (entry_type, bytes) = shape.unwrap_or_default();
+            let is_short = entry_type == EntryType::EntryNormal && bytes <= SHORT_ENTRY_BYTES_MAX;
+            self.streak = if is_short { self.streak + 1 } else { 0 };
+            (self.last, self.entries, self.bytes) = (index, self.entries + 1, self.bytes + bytes);
+        }
+    }
+
+    /// Takes out the first entry, whose data has so many bytes.
+    pub fn pop(&mut self, bytes: usize) {
+        self.entries -= 1;
+        self.bytes -= bytes;
+    }
+
+    /// Whether all that waits is short and has come behind another such entry within this tick, so
+    /// that more is likely to, and is too little to be worth applying.
+    pub fn awaits_company(&self) -> bool {
+        self.streak > self.entries
+            && self.entries < COMPANY_ENTRIES
+            && self.bytes < COMPANY_BYTES
+            && self.reader_ticks == 0
+    }
+
+    /// Whether there are several entries, which are worth being warmed together.
+    pub fn is_company(&self) -> bool {
+        self.entries > 1 && self.bytes < COMPANY_BYTES + SHORT_ENTRY_BYTES_MAX
+    }
+
+    /// Somebody reads the store as it is, and wants it as fresh as it can be.
+    pub fn note_reader(&mut self) {
+        self.reader_ticks = READER_TICKS;
+    }
+
+    pub fn tick(&mut self) {
+        self.streak = 0;
+        self.reader_ticks = self.reader_ticks.saturating_sub(1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft::eraftpb::Entry;
+
+    use super::*;
+
+    /// The backlog behind a short entry that was applied, with entries of these types and lengths.
+    fn backlog(shapes: &[(EntryType, usize)]) -> Backlog {
+        let log = RaftLog::formed(vec![1]);
+        for (index, &(kind, bytes)) in (2..).zip([&SHORT].into_iter().chain(shapes)) {
+            let (entry_type, data) = (kind as i32, vec![7; bytes]);
+            log.append(&mut [Entry { index, term: 1, entry_type, data, ..Entry::default() }]);
+        }
+        let mut backlog = Backlog::behind(Index(1));
+        backlog.extend_to(Index(2), &log);
+        assert!(!backlog.awaits_company(), "nothing says that more will come");
+        backlog.pop(SHORT.1);
+        backlog.extend_to(log.last(), &log);
+        backlog
+    }
+
+    const SHORT: (EntryType, usize) = (EntryType::EntryNormal, SHORT_ENTRY_BYTES_MAX);
+
+    #[test]
+    fn changes_of_the_members_and_long_entries_wait_for_nothing() {
+        assert!(backlog(&[SHORT; 3]).awaits_company());
+        assert!(!backlog(&[SHORT; 4]).awaits_company());
+        for other in [(EntryType::EntryConfChangeV2, 9), (SHORT.0, SHORT.1 + 1)] {
+            assert!(!backlog(&[SHORT, other, SHORT]).awaits_company(), "{other:?}");
+        }
+    }
+
+    #[test]
+    fn a_full_backlog_takes_nothing_more() {
+        let full = backlog(&[(EntryType::EntryNormal, BYTES_MAX / 2); 3]);
+        assert_eq!((full.is_full(), full.entries(), full.last()), (true, 2, Index(4)));
+    }
+}
