@@ -24,6 +24,7 @@ TICKS = os.sysconf("SC_CLK_TCK")
 REDIS_HOST, REDIS_PORT = "127.0.0.1", 17379
 MEMCACHED_HOST, MEMCACHED_PORT = "127.0.0.1", 17411
 ECHO_HOST = "127.0.9.21"
+RELAY_HOSTS = ["127.0.9.31", "127.0.9.32", "127.0.9.33"]
 ETCD_HOSTS, ETCD_PORT, ETCD_PEER_PORT = ["127.0.9.11", "127.0.9.12", "127.0.9.13"], 17479, 17480
 # Its largest sensible size: nothing compacts the history of a run, and none must end for lack of
 # room.
@@ -247,12 +248,29 @@ def echo():
     """Coracle's executor and frames on one thread, without a store: what a request costs at
     least."""
     with Servers() as servers:
-        binary = os.environ.get("ECHO", os.path.join(ROOT, "target/release/coracle-echo"))
-        servers.spawn(binary, "--addr", f"{ECHO_HOST}:{ANY_CORE_PORT}")
-        servers.wait_for("the echo server answers", lambda: "PONG" in ask(
-            ECHO_HOST, ANY_CORE_PORT, "*1\r\n$4\r\nPING"))
-        servers.addresses = [f"{ECHO_HOST}:{ANY_CORE_PORT}"]
+        add_storeless(servers, "echo", ECHO_HOST)
         yield servers
+
+
+@contextlib.contextmanager
+def relay():
+    """Three processes without store or Raft that answer a write when two of them have it: what the
+    trips to a majority cost."""
+    with Servers() as servers:
+        for host in RELAY_HOSTS:
+            add_storeless(servers, "relay", host,
+                          *(f"--join={address}" for address in servers.addresses))
+        yield servers
+
+
+def add_storeless(servers, name, host, *flags):
+    """Starts a program of benches/echo, and waits until it answers."""
+    binary = os.environ.get(name.upper(), os.path.join(ROOT, f"target/release/coracle-{name}"))
+    address = f"{host}:{ANY_CORE_PORT}"
+    servers.spawn(binary, "--addr", address, *flags)
+    servers.wait_for(f"the {name} server answers",
+                     lambda: "PONG" in ask(host, ANY_CORE_PORT, "*1\r\n$4\r\nPING"))
+    servers.addresses.append(address)
 
 
 def debian_packages(names):
@@ -276,6 +294,7 @@ def contestants(options):
         "redis-always": lambda: redis(replicas=2, persistence=always),
         "memcached": memcached,
         "echo": echo,
+        "relay": relay,
         "etcd": etcd,
         "coracle-one": lambda: coracle(options, "resp", **one),
         "coracle-one-binary": lambda: coracle(options, "binary", **one),

@@ -116,16 +116,16 @@ def closed_loop(operation, reads, names, pipeline, starts, options):
                      "--reads", str(reads), "--pipeline", str(pipeline))
 
 
-def open_loop(reads, names, starts, options):
+def open_loop(reads, names, references, starts, options):
     """The figures of contestants at half of the peak of the slowest of them, or at the rate that
     the options name, by contestant, with the peaks, if they were looked for, and the rate in
-    operations per second."""
+    operations per second. The references get the same load, and have no say in it."""
     peaks = {}
     for name in names if options.rate is None else []:
         result = measure(starts[name], options, "--reads", str(reads), "--pipeline", "1")
         tell(f"open: peak of {name}", result)
         peaks[name] = result["throughput"]
     rate = options.rate or max(1, int(min(peaks.values()) / 2))
-    results = alternate(f"open: {rate:,}/s", names, starts, options, "--reads", str(reads),
-                        "--rate", str(rate), "--arrivals", "poisson")
+    results = alternate(f"open: {rate:,}/s", names + references, starts, options,
+                        "--reads", str(reads), "--rate", str(rate), "--arrivals", "poisson")
     return results, peaks, rate

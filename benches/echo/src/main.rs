@@ -221,7 +221,7 @@ impl Shared {
         received[..start].copy_from_slice(kept);
         let bytes = &received[..start + count];
         answers.clear();
-        let used = self.answers.answer(bytes, answers);
+        let used = self.answers.answer(bytes, answers, |_| {});
         kept.clear();
         kept.extend_from_slice(&bytes[used.unwrap_or(bytes.len())..]);
         let mut sent = 0;

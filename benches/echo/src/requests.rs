@@ -29,16 +29,24 @@ impl Answers {
         Answers { value }
     }
 
-    /// Appends an answer for each whole request in `bytes` to `out`. Returns how many bytes they
-    /// take up together.
+    /// Appends an answer for each whole request in `bytes` to `out`, and shows each SET to
+    /// `on_write`. Returns how many bytes the requests take up together.
     ///
     /// # Errors
     /// If what follows the last whole request is not the beginning of one. The answers before are
     /// appended nevertheless.
-    pub fn answer(&self, bytes: &[u8], out: &mut Vec<u8>) -> Result<usize, Malformed> {
+    pub fn answer(
+        &self,
+        bytes: &[u8],
+        out: &mut Vec<u8>,
+        mut on_write: impl FnMut(&[u8]),
+    ) -> Result<usize, Malformed> {
         let mut used = 0;
         while let Some((name, end)) = request(bytes, used)? {
             out.extend_from_slice(self.answer_to(name));
+            if name.eq_ignore_ascii_case(b"SET") {
+                on_write(&bytes[used..end]);
+            }
             used = end;
         }
         Ok(used)
@@ -108,7 +116,7 @@ mod tests {
     #[test]
     fn what_is_no_request_is_malformed_and_what_has_not_come_is_not() {
         let answers = Answers::new(3);
-        let answer = |bytes: &[u8]| answers.answer(bytes, &mut Vec::new());
+        let answer = |bytes: &[u8]| answers.answer(bytes, &mut Vec::new(), |_| {});
         let whole = b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n";
         for end in 0..whole.len() {
             assert_eq!(answer(&whole[..end]), Ok(0), "{end} bytes");

@@ -1,5 +1,5 @@
-//! The program through a socket: what it answers has the length of what Coracle answers, whose own
-//! encoder says it.
+//! The programs through a socket: what they answer has the length of what Coracle answers, whose
+//! own encoder says it.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -18,7 +18,16 @@ struct Server {
 
 impl Server {
     fn start() -> Self {
-        let mut process = Command::new(env!("CARGO_BIN_EXE_coracle-echo"))
+        Self::of(&mut Command::new(env!("CARGO_BIN_EXE_coracle-echo")))
+    }
+
+    fn relay(earlier: &[&Server]) -> Self {
+        let joins = earlier.iter().map(|member| format!("--join={}", member.address));
+        Self::of(Command::new(env!("CARGO_BIN_EXE_coracle-relay")).args(joins))
+    }
+
+    fn of(program: &mut Command) -> Self {
+        let mut process = program
             .args(["--addr", "127.0.31.1:0"])
             .stdout(Stdio::piped())
             .spawn()
@@ -113,4 +122,29 @@ fn what_is_no_request_ends_the_connection_behind_the_answers_before_it() {
     let mut received = [0; 7];
     stream.read_exact(&mut received).expect("an answer");
     assert_eq!(&received, b"+PONG\r\n");
+}
+
+#[test]
+fn a_relay_answers_a_write_when_another_member_has_it_and_not_before() {
+    let ask = |server: &Server, count| {
+        let ((requests, expected), mut stream) = (exchange(count), server.connect());
+        stream.write_all(&requests).expect("sent");
+        let mut answers = vec![0; expected.len()];
+        stream.read_exact(&mut answers).expect("answered");
+        assert!(answers == expected);
+    };
+    let first = Server::relay(&[]);
+    let mut lonely = first.connect();
+    lonely.write_all(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n").expect("sent");
+    // Reads need nobody. Once two are answered, the turn of the write is over.
+    (0..2).for_each(|_| ask(&first, 1));
+    lonely.set_nonblocking(true).expect("a socket");
+    assert!(lonely.read(&mut [0]).is_err(), "nobody else has it");
+    let second = Server::relay(&[&first]);
+    let third = Server::relay(&[&first, &second]);
+    for member in [&third, &second, &first] {
+        ask(member, 300);
+    }
+    drop(second);
+    ask(&first, 300);
 }
