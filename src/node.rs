@@ -242,6 +242,7 @@ fn core_starts(
             Ok(CoreStart {
                 engine: engine_config(config, core)?,
                 log,
+                busy_poll: config.busy_poll,
                 layout: ClusterLayout {
                     name: config.cluster.clone(),
                     placement: placement.clone(),

@@ -297,6 +297,7 @@ def contestants(options):
         "relay": relay,
         "etcd": etcd,
         "coracle-one": lambda: coracle(options, "resp", **one),
+        "coracle-one-polling": lambda: coracle(options, "resp", flags=["--busy-poll=1ms"], **one),
         "coracle-one-binary": lambda: coracle(options, "binary", **one),
         "coracle": lambda: coracle(options),
         "coracle-any": lambda: coracle(options, "resp"),

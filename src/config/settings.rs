@@ -91,6 +91,13 @@ pub const SETTINGS: &[Setting] = &[
          cores as CPUs, and no quota of processor time; float suits several nodes on one machine",
     ),
     setting(
+        "busy_poll",
+        "DURATION",
+        "0us",
+        "For how long a core goes on looking for work before it sleeps, such as 1ms. Shortens \
+         latency where each core has a CPU to itself, and uses all of that CPU under light load",
+    ),
+    setting(
         "shards",
         "COUNT",
         "32",

@@ -56,6 +56,7 @@ fn a_node_needs_a_place_for_its_log_and_nothing_else() {
     assert_eq!((config.port, config.core_port_base), (7_400, 7_401));
     assert_eq!((config.peer_port_base, config.http_port), (7_501, 7_480));
     assert_eq!(config.shards, 32);
+    assert_eq!(config.busy_poll, Duration::ZERO);
     assert_eq!(config.memory_bytes, 1 << 30);
     assert_eq!(config.durability, Durability::Fsync);
     assert_eq!(config.segment_bytes, 16 << 20);
@@ -164,6 +165,7 @@ fn what_is_given_twice_is_refused_by_name() {
 fn a_wrong_value_is_refused_with_its_name_and_place() {
     refused(&["--memory=10gbb"], &["`memory`", "10gbb", "--memory", "GiB"]);
     refused(&["--tick=50"], &["`tick`", "unit"]);
+    refused(&["--busy-poll=1001ms"], &["`busy_poll`", "1000ms"]);
     refused(&["--tick=9ms"], &["`tick`", "10ms"]);
     refused(&["--shards=0"], &["`shards`", "1 and 16384"]);
     refused(&["--shards=16385", "--memory=100GiB"], &["`shards`"]);

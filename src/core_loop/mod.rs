@@ -142,6 +142,8 @@ pub struct CoreStart {
     pub seats: Seats,
     /// Totals of all cores.
     pub board: Arc<NodeBoard>,
+    /// For how long it looks for more work before it sleeps.
+    pub busy_poll: Duration,
 }
 
 /// What the tasks of a core share.
@@ -243,7 +245,7 @@ fn assemble(start: CoreStart) -> io::Result<Assembled> {
     let sockets = ReadySet::new()?;
     let (engine, writer) = assemble_engine(start.engine, start.log, &sockets)?;
     let disk = writer.as_ref().map(LogWriter::ring);
-    let rest = Rest { bell: start.mesh.bell().answer(&sockets)?, disk };
+    let rest = Rest { bell: start.mesh.bell().answer(&sockets)?, disk, busy_poll: start.busy_poll };
     let mut mesh = start.mesh;
     let inboxes = mesh.take_inboxes();
     let state = State {

@@ -7,7 +7,8 @@
 //! executor has a sleep of its own, which costs half a dozen calls; it never comes to it.
 //!
 //! Before a core that has worked looks for more, it lets others have the CPU
-//! ([`yielding`](crate::net::yielding)).
+//! ([`yielding`](crate::net::yielding)). One that has a CPU to itself can be told to go on looking
+//! for a while before it sleeps ([`busy_poll`](crate::net::busy_poll)).
 //!
 //! A write of the log begins when nothing more has come then, or when something has too often
 //! ([`LOOKS_BEFORE_WRITE_MAX`]). What others are about to send would otherwise wait for the end of
@@ -17,10 +18,11 @@
 //! end of the write alone, for [`WRITE_WAIT_MAX`] at most.
 
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::Shared;
 use crate::disk::ring::DiskRing;
+use crate::net::busy_poll::BusyPoll;
 use crate::net::doorbell::Answerer;
 use crate::net::readiness::Look;
 use crate::net::runtime::{is_over, let_others_run};
@@ -58,12 +60,15 @@ pub struct Rest {
     pub bell: Answerer,
     /// What the log is written with, if there is one.
     pub disk: Option<Rc<DiskRing>>,
+    /// For how long after work it needs nobody to wake it.
+    pub busy_poll: Duration,
 }
 
 impl Rest {
     /// Wakes the tasks for which something has come, for as long as the core runs.
     pub async fn attend(self, shared: Rc<Shared>) {
         let mut yielding = Yielding::new();
+        let mut busy_poll = BusyPoll::new(self.busy_poll);
         // Whether the last look has woken tasks. Who has just slept lets nobody go first.
         let mut has_worked = false;
         let mut company = Company::default();
@@ -72,12 +77,15 @@ impl Rest {
             if is_over() {
                 return;
             }
+            // Behind a closed gate there is nothing to look for.
+            let is_polling =
+                shared.gate.is_open() && busy_poll.stays_awake(has_worked, Instant::now);
             // What was received waits for its turn first.
-            if (has_worked || !is_quiet) && !shared.turn.is_raised() {
+            if (has_worked || !is_quiet || is_polling) && !shared.turn.is_raised() {
                 yielding.yield_cpu();
             }
             let log_is_due = shared.log_is_due();
-            let looked = self.look(&shared, is_quiet && !log_is_due);
+            let looked = self.look(&shared, is_quiet && !log_is_due && !is_polling);
             has_worked = looked == Look::Found;
             if log_is_due && company.is_complete(has_worked) {
                 shared.begin_log_write();

@@ -56,11 +56,19 @@ struct Plan {
     connections: usize,
     peer_port: u16,
     shards: u16,
+    busy_poll: Duration,
 }
 
 impl Plan {
     fn single() -> Plan {
-        Plan { nodes: 1, cores: 1, connections: 4_096, peer_port: 0, shards: 8 }
+        Plan {
+            nodes: 1,
+            cores: 1,
+            connections: 4_096,
+            peer_port: 0,
+            shards: 8,
+            busy_poll: Duration::ZERO,
+        }
     }
 
     fn start(&self, node: u16) -> TestNode {
@@ -85,6 +93,7 @@ impl Plan {
                 mesh,
                 seats: seats.clone(),
                 board: board.clone(),
+                busy_poll: self.busy_poll,
             };
             let settings = ExecutorSettings { name: format!("test{node}-{core}"), cpu: None };
             let thread = start_executor(&settings, move || run(start)).expect("an executor");
@@ -114,6 +123,7 @@ impl Plan {
             mesh: mesh::connect(1).expect("channels").remove(0),
             seats: Seats::new(self.connections),
             board: Arc::new(NodeBoard::new(1)),
+            busy_poll: self.busy_poll,
         };
         assemble(start).expect("no log is in the way")
     }
@@ -846,5 +856,15 @@ fn more_than_a_core_takes_at_once_is_answered_in_the_end() {
     streams.truncate(30);
     for stream in &mut streams {
         expect(stream, &b"$-1\r\n".repeat(REQUESTS));
+    }
+}
+
+#[test]
+fn cores_that_never_sleep_keep_time_hear_each_other_and_stop() {
+    let node = Plan { cores: 2, busy_poll: 10 * DEADLINE, ..Plan::single() }.start(1);
+    let mut stream = node.connect();
+    for key in ["a", "b", "c", "d", "e", "f"] {
+        stream.write_all(&[set(key, "v"), get(key)].concat()).expect("written");
+        expect(&mut stream, b"+OK\r\n$1\r\nv\r\n");
     }
 }

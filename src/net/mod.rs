@@ -7,11 +7,12 @@
 //! would block, and [`protection`] encrypts them; [`reception`] receives for several who wait with
 //! one call. [`listener`] binds, [`accept`] accepts. [`interrupts`] keeps waits from lasting for
 //! ever, [`time_slice`] others from keeping a core from its CPU, and [`yielding`] a core from
-//! keeping it from them.
+//! keeping it from them. [`busy_poll`] keeps one awake that has a CPU to itself.
 //!
 //! Nothing here knows what the bytes mean.
 
 pub mod accept;
+pub mod busy_poll;
 pub mod clock;
 pub mod doorbell;
 pub mod input;
