@@ -17,7 +17,7 @@
 //! and looks by himself now and then.
 //!
 //! Invariants: a key is watched as long as it has a line. Lines hold a bounded number of clients;
-//! the others may try whenever they say again that they wait.
+//! the others are offered what the key has whenever they say again that they wait.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -135,6 +135,17 @@ impl Lines {
         line.waiting.insert(place, now);
         self.waiting += usize::from(!is_known);
         true
+    }
+
+    /// Whether there is a line for a key.
+    pub fn has_line(&self, shard: ShardId, key: &[u8]) -> bool {
+        self.lines.contains_key(&(shard, key.into()))
+    }
+
+    /// Lines that have no place left.
+    #[cfg(test)]
+    pub fn full() -> Self {
+        Lines { waiting: WAITING_MAX, ..Lines::default() }
     }
 
     /// A client of `core` waits no more.

@@ -62,9 +62,22 @@ impl State {
             // Who reads a stream looks again by himself now and then.
             return;
         }
-        // It finds out by itself whether there is something.
-        let offer = Offer { waiter: wait.waiter, shard: wait.shard, key: wait.key.clone() };
-        self.waiting.unlisted.push((core, offer));
+        // Who is offered what is not there lines up again at once, and so on without end.
+        if self.has_something_for(shard, wait) {
+            let offer = Offer { waiter: wait.waiter, shard: wait.shard, key: wait.key.clone() };
+            self.waiting.unlisted.push((core, offer));
+        }
+    }
+
+    /// Whether the key has what is waited for. It stays watched only if others are in line for it.
+    fn has_something_for(&mut self, shard: ShardId, wait: &Wait) -> bool {
+        let told = self.outputs.watched.len();
+        self.step(Input::Watch { shard, key: &wait.key, is_on: true });
+        if !self.waiting.lines.has_line(shard, &wait.key) {
+            self.step(Input::Watch { shard, key: &wait.key, is_on: false });
+        }
+        let mut kinds = self.outputs.watched.drain(told..).filter_map(|watched| watched.kind);
+        kinds.any(|kind| kind as u32 == wait.kind)
     }
 
     /// Offers what watched keys have to those who wait for them.

@@ -6,7 +6,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use proto::notes::{Wait, Waiter};
 use proto::peer::Settings;
+use shards::collections::Kind;
 use shards::contract::{CoreConfig, Durability, ReadMode, SCRUB_PASS_MIN, STUB_BYTES_MIN};
 use shards::ids::{Address, CoreIndex, Millis, Nanos, NodeId};
 use shards::placement::Placement;
@@ -31,6 +33,7 @@ use crate::passwords::Passwords;
 use crate::peers::PeerConfig;
 use crate::session::context::NodeTotals;
 use crate::session::{PortKind, ServerFacts};
+use crate::waiting::Lines;
 
 /// How long anything may take before a test fails.
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -867,4 +870,30 @@ fn cores_that_never_sleep_keep_time_hear_each_other_and_stop() {
         stream.write_all(&[set(key, "v"), get(key)].concat()).expect("written");
         expect(&mut stream, b"+OK\r\n$1\r\nv\r\n");
     }
+}
+
+#[test]
+fn who_finds_no_place_in_a_line_is_offered_only_what_is_there() {
+    crate::net::runtime::on_an_executor(|| async {
+        let shared = Plan { shards: 1, ..Plan::single() }.assemble().shared;
+        let (id, mut far) = open_by_hand(&shared);
+        far.write_all(b"RPUSH jobs 1\r\n").expect("written");
+        shared.read_client(id);
+        wait_until("it is answered", || {
+            let mut state = shared.state.borrow_mut();
+            state.turn(&mut FollowUps::default());
+            state.clients.get_mut(id).is_some_and(|client| client.in_flight() == 0)
+        });
+        expect(&mut far, b":1\r\n");
+        let state = &mut *shared.state.borrow_mut();
+        state.waiting.lines = Lines::full();
+        for (name, kind, offers) in
+            [("none", Kind::List, 0), ("jobs", Kind::SortedSet, 0), ("jobs", Kind::List, 1)]
+        {
+            let (waiter, key) = (Some(Waiter::default()), name.into());
+            let wait = Wait { waiter, key, kind: kind as u32, ..Wait::default() };
+            state.enter_line(state.here, &wait);
+            assert_eq!(state.waiting.unlisted.len(), offers, "{name}, {kind:?}");
+        }
+    });
 }
