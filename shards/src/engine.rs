@@ -241,6 +241,7 @@ impl Core {
             Input::Watch { shard, key, is_on } => {
                 let replica = self.replica_mut(shard);
                 outputs.watched.extend(replica.and_then(|replica| replica.watch(key, is_on)));
+                self.catch_up(shard);
             }
             Input::EndOfTurn => self.end_turn(now, outputs),
             Input::WriteLog => self.write_log(outputs),
@@ -376,6 +377,13 @@ impl Core {
         {
             home.is_dirty = true;
             self.dirty.push(shard);
+        }
+    }
+
+    /// Lets a follower apply what it had put off, if somebody waits for that now.
+    fn catch_up(&mut self, shard: ShardId) {
+        if self.replica_mut(shard).is_some_and(|replica| replica.has_to_apply()) {
+            self.mark_dirty(shard);
         }
     }
 

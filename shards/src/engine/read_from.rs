@@ -71,7 +71,9 @@ impl Core {
                 let read = |replica: &mut super::Replica, courier: &mut Courier<'_>| {
                     replica.read_as_it_is(parcel, courier)
                 };
-                self.with_replica(shard, outputs, read)?.then_some(Ok(()))
+                let is_answered = self.with_replica(shard, outputs, read)?;
+                self.catch_up(shard);
+                is_answered.then_some(Ok(()))
             }
         }
     }

@@ -57,6 +57,8 @@ fn a_follower_that_is_read_from_puts_nothing_off() {
     let mut stage = with_backlog();
     read(&mut stage, ReadFrom::Replica);
     assert_eq!(backlog(&stage, FOLLOWER), 0, "a read waits for them");
+    let mut stage = with_backlog();
     read(&mut stage, ReadFrom::Stale);
+    assert_eq!(backlog(&stage, FOLLOWER), 0, "the next such read gets them");
     assert_eq!((0..200).map(|_| write(&mut stage)).max(), Some(0));
 }

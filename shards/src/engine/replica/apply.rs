@@ -80,7 +80,7 @@ impl Replica {
     }
 
     /// Whether something is committed that is to be applied now.
-    pub(super) fn has_to_apply(&self) -> bool {
+    pub fn has_to_apply(&self) -> bool {
         let is_awaited = || {
             self.leads()
                 || !self.follower_reads.is_empty()

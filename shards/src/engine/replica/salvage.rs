@@ -18,7 +18,7 @@ impl Replica {
 
     /// Whether nothing of what raft-rs has decided waits to be worked off.
     pub fn is_settled(&self) -> bool {
-        !self.has_ready() && self.backlog.is_empty()
+        !self.has_ready() && !self.has_to_apply()
     }
 
     /// Whether a member of the group, with or without a vote, lives on `node`.
