@@ -314,11 +314,17 @@ impl Cluster {
         document["replicas"].as_array().cloned()
     }
 
-    /// Whether every shard's replica on `node` votes and has applied what it knows is committed.
+    /// Whether every shard's replica on `node` votes and has applied what it knows is committed,
+    /// but for the few entries that a busy follower lets gather (ADR 27).
     pub fn is_whole(&self, node: u16) -> bool {
         let votes = |replica: &Value| {
-            matches!(replica["role"].as_str(), Some("leader" | "follower"))
-                && replica["applied"].as_u64() == replica["commit"].as_u64()
+            let gathered_max = match replica["role"].as_str() {
+                Some("leader") => 0,
+                Some("follower") => 15,
+                _ => return false,
+            };
+            let indices = replica["applied"].as_u64().zip(replica["commit"].as_u64());
+            indices.is_some_and(|(applied, commit)| commit <= applied + gathered_max)
         };
         let shards = usize::from(self.shape.shards);
         self.is_ready(node)
