@@ -1,7 +1,7 @@
 //! A member of a cluster that has neither store nor Raft, and makes the trips of a replicated
 //! write: it sends each SET to the other members, and answers when one of them has said that it has
-//! come. What its clients wait longer than those of a single server is what a majority of three
-//! costs on this machine, whoever builds it.
+//! come. What its clients wait longer than those of a single server is what those trips cost a
+//! plain program. It is no lower bound: it does not ask the kernel for short slices, for one.
 //!
 //! It batches as Coracle does: a turn takes all that has come, sends one frame to each member and
 //! then the answers, and lets others on its CPU go first. It has no executor, and one connection
