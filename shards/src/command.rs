@@ -7,7 +7,8 @@
 //!
 //! The encoding is little-endian: operation (1 byte), modifiers (1), key length (2), value length
 //! (4), the operation's fixed fields, key, value. Operation codes are persistent; they are never
-//! reused. Bytes that are not a command are an error, never a panic.
+//! reused, and a new one needs new versions of the log and of the links, or an older program takes
+//! it for damage. Bytes that are not a command are an error, never a panic.
 //!
 //! A long value would keep a core from everybody else while it is copied, hashed and sent. It can
 //! travel in *parts* instead: `Stage` gathers them in the store, unseen, `Publish` makes them the
@@ -376,6 +377,10 @@ const INCREMENT_FLOAT: u8 = 29;
 const OVERWRITE: u8 = 30;
 const SET_BIT: u8 = 31;
 const TAKE_OVER: u8 = 32;
+/// `Set` where all fixed fields are zero, without them: they are a fifth of a short one.
+const SET_BARE: u8 = 33;
+/// `Set` where all but the time are, with that alone.
+const SET_TIMED: u8 = 34;
 
 /// What distinguishes `GetStart`, which most reads are, from `Get`; its halvings stand above.
 const START: u8 = 2;
@@ -468,9 +473,9 @@ impl<'a> Command<'a> {
         assert!(self.key.len() <= KEY_BYTES_MAX, "a key of {} bytes", self.key.len());
         assert!(value.len() <= VALUE_BYTES_MAX, "a value of {} bytes", value.len());
         let mut header = |code: u8, modifiers: u8| {
-            out.extend_from_slice(&[code, modifiers]);
-            out.extend_from_slice(&(self.key.len() as u16).to_le_bytes());
-            out.extend_from_slice(&(value.len() as u32).to_le_bytes());
+            let lengths = (self.key.len() as u64) << 16 | (value.len() as u64) << 32;
+            let header = u64::from(code) | u64::from(modifiers) << 8 | lengths;
+            out.extend_from_slice(&header.to_le_bytes());
         };
         match self.operation {
             Operation::Get { peek } => header(GET, u8::from(peek)),
@@ -506,8 +511,8 @@ impl<'a> Command<'a> {
             }
             Operation::Set { flags, condition, expiry, return_old, .. } => {
                 let storing = Storing { flags, condition, expiry, return_old };
-                header(SET, storing.modifiers());
-                storing.encode(out);
+                header(storing.code_of_set(), storing.modifiers());
+                storing.encode_for_set(out);
             }
             Operation::Stage { stage, offset, total, .. } => {
                 header(STAGE, 0);
@@ -591,7 +596,7 @@ impl<'a> Command<'a> {
     }
 
     /// Decodes the command at the start of `bytes`, and says how many bytes it takes.
-    #[inline]
+    #[inline(always)]
     pub fn decode(bytes: &'a [u8]) -> Result<(Command<'a>, usize), DecodeError> {
         let Layout { code, modifiers, key_start, value_start, end } = Layout::of(bytes)?;
         let body = &bytes[..end];
@@ -602,6 +607,23 @@ impl<'a> Command<'a> {
             GET if modifiers & START != 0 => {
                 Operation::GetStart { halvings: modifiers >> HALVINGS_SHIFT & HALVINGS_MAX, peek }
             }
+            SET_BARE => Storing::of(modifiers, 0, Version(0), 0).set(value),
+            SET_TIMED => Storing::of(modifiers, 0, Version(0), fields.u64_at(0)).set(value),
+            _ => Command::decode_rarer(code, modifiers, &fields, value)?,
+        };
+        Ok((Command { key: &body[key_start..value_start], operation }, end))
+    }
+
+    /// The operations that are not worth a place in each caller of [`decode`](Self::decode).
+    #[inline(never)]
+    fn decode_rarer(
+        code: u8,
+        modifiers: u8,
+        fields: &Fields<'_>,
+        value: &'a [u8],
+    ) -> Result<Operation<'a>, DecodeError> {
+        let peek = modifiers & 1 == 1;
+        Ok(match code {
             GET => Operation::Get { peek },
             GET_PART => Operation::GetPart {
                 version: Version(fields.u64_at(0)),
@@ -630,11 +652,7 @@ impl<'a> Command<'a> {
                     code => Some(Eviction::from_code(code - 1).ok_or(DecodeError::BadField)?),
                 },
             },
-            SET => {
-                let Storing { flags, condition, expiry, return_old } =
-                    Storing::decode(modifiers, &fields);
-                Operation::Set { value, flags, condition, expiry, return_old }
-            }
+            SET => Storing::decode(modifiers, fields).set(value),
             STAGE => Operation::Stage {
                 stage: Version(fields.u64_at(0)),
                 offset: fields.u32_at(8),
@@ -643,7 +661,7 @@ impl<'a> Command<'a> {
             },
             PUBLISH => {
                 let Storing { flags, condition, expiry, return_old } =
-                    Storing::decode(modifiers, &fields);
+                    Storing::decode(modifiers, fields);
                 let stage = Version(fields.u64_at(STORING_BYTES));
                 Operation::Publish { stage, flags, condition, expiry, return_old }
             }
@@ -688,10 +706,34 @@ impl<'a> Command<'a> {
                 return_value: modifiers & 1 == 1,
             },
             other => return Err(DecodeError::UnknownOperation(other)),
-        };
-        Ok((Command { key: &body[key_start..value_start], operation }, end))
+        })
     }
 }
+
+/// For each code that is an operation's: the bytes of its fixed fields, and whether it has a value.
+static FORMS: [Option<(u8, bool)>; 256] = {
+    let mut forms = [None; 256];
+    let mut code = 0;
+    while code < forms.len() {
+        forms[code] = match code as u8 {
+            GET | INSPECT | KEY_COUNT | FLUSH => Some((0, false)),
+            SET_BARE | TRANSACTION | ASK | EXAMINE | CHANGE | TAKE_OVER => Some((0, true)),
+            SET_BIT => Some((4, false)),
+            OVERWRITE => Some((4, true)),
+            INCREMENT | INCREMENT_FLOAT | DELETE | EXPIRE | LIMIT => Some((8, false)),
+            SET_TIMED | EXTEND => Some((8, true)),
+            GET_PART | SCAN => Some((12, false)),
+            EXPECT => Some((16, false)),
+            STAGE => Some((16, true)),
+            SET => Some((STORING_BYTES as u8, true)),
+            PUBLISH => Some((STORING_BYTES as u8 + 8, false)),
+            COUNT => Some((32, false)),
+            _ => None,
+        };
+        code += 1;
+    }
+    forms
+};
 
 /// Where the parts of an encoded command are.
 #[derive(Clone, Copy)]
@@ -705,7 +747,7 @@ struct Layout {
 
 impl Layout {
     /// That of the command at the start of `bytes`, all of which is there.
-    #[inline]
+    #[inline(always)]
     fn of(bytes: &[u8]) -> Result<Self, DecodeError> {
         let header: &[u8; HEADER_BYTES] = bytes.first_chunk().ok_or(DecodeError::Truncated)?;
         let (code, modifiers) = (header[0], header[1]);
@@ -715,28 +757,14 @@ impl Layout {
         if value_length > VALUE_BYTES_MAX {
             return Err(DecodeError::BadField);
         }
-        let fixed_length = match code {
-            GET | INSPECT | KEY_COUNT | FLUSH | TRANSACTION | ASK | EXAMINE | CHANGE
-            | TAKE_OVER => 0,
-            GET_PART | SCAN => 12,
-            SET => STORING_BYTES,
-            STAGE | EXPECT => 16,
-            PUBLISH => STORING_BYTES + 8,
-            EXTEND | INCREMENT | INCREMENT_FLOAT | DELETE | EXPIRE | LIMIT => 8,
-            OVERWRITE | SET_BIT => 4,
-            COUNT => 32,
-            other => return Err(DecodeError::UnknownOperation(other)),
-        };
-        let key_start = HEADER_BYTES + fixed_length;
+        let (fixed_length, has_value) =
+            FORMS[usize::from(code)].ok_or(DecodeError::UnknownOperation(code))?;
+        let key_start = HEADER_BYTES + usize::from(fixed_length);
         let value_start = key_start + key_length;
         let end = value_start + value_length;
         if end > bytes.len() {
             return Err(DecodeError::Truncated);
         }
-        let has_value = matches!(
-            code,
-            SET | EXTEND | OVERWRITE | STAGE | TRANSACTION | ASK | EXAMINE | CHANGE | TAKE_OVER
-        );
         if !has_value && value_length != 0 {
             return Err(DecodeError::BadField);
         }
@@ -789,19 +817,50 @@ impl Storing {
         out.extend_from_slice(&expiry_parts(self.expiry).1.to_le_bytes());
     }
 
+    /// The shortest form of `Set` that can say this.
+    #[inline]
+    fn code_of_set(&self) -> u8 {
+        match (self.flags, self.condition, expiry_parts(self.expiry).1) {
+            (1.., _, _) | (_, SetCondition::IfVersion(_), _) => SET,
+            (0, _, 1..) => SET_TIMED,
+            (0, _, 0) => SET_BARE,
+        }
+    }
+
+    /// Appends the fields that this form has.
+    #[inline]
+    fn encode_for_set(&self, out: &mut Vec<u8>) {
+        match self.code_of_set() {
+            SET_BARE => {}
+            SET_TIMED => out.extend_from_slice(&expiry_parts(self.expiry).1.to_le_bytes()),
+            _ => self.encode(out),
+        }
+    }
+
     #[inline]
     fn decode(modifiers: u8, fields: &Fields<'_>) -> Self {
+        Storing::of(modifiers, fields.u32_at(0), Version(fields.u64_at(4)), fields.u64_at(12))
+    }
+
+    #[inline]
+    fn of(modifiers: u8, flags: u32, version: Version, millis: u64) -> Self {
         Storing {
-            flags: fields.u32_at(0),
+            flags,
             condition: match modifiers & 3 {
                 0 => SetCondition::Always,
                 1 => SetCondition::IfAbsent,
                 2 => SetCondition::IfPresent,
-                _ => SetCondition::IfVersion(Version(fields.u64_at(4))),
+                _ => SetCondition::IfVersion(version),
             },
-            expiry: expiry_from(modifiers >> 2 & 3, fields.u64_at(12)),
+            expiry: expiry_from(modifiers >> 2 & 3, millis),
             return_old: modifiers >> 4 & 1 == 1,
         }
+    }
+
+    #[inline]
+    fn set(self, value: &[u8]) -> Operation<'_> {
+        let Storing { flags, condition, expiry, return_old } = self;
+        Operation::Set { value, flags, condition, expiry, return_old }
     }
 }
 
@@ -841,138 +900,4 @@ impl Fields<'_> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn samples() -> Vec<Command<'static>> {
-        let operations = [
-            Operation::Get { peek: false },
-            Operation::Inspect { peek: false },
-            Operation::Examine {
-                question:
-                    b"\x05\x01\xfb\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x7f",
-                peek: true,
-            },
-            Operation::Set {
-                value: b"value",
-                flags: 0xdead_beef,
-                condition: SetCondition::IfVersion(Version(77)),
-                expiry: Expiry::At(Millis(1 << 45)),
-                return_old: true,
-            },
-            Operation::Set {
-                value: b"",
-                flags: 0,
-                condition: SetCondition::IfAbsent,
-                expiry: Expiry::In(Millis(5)),
-                return_old: false,
-            },
-            Operation::GetStart { halvings: 0, peek: true },
-            Operation::GetStart { halvings: HALVINGS_MAX, peek: false },
-            Operation::GetPart { version: Version(5), offset: 1 << 20, peek: false },
-            Operation::Stage { stage: Version(6), offset: 4, total: 1 << 24, value: b"part" },
-            Operation::Publish {
-                stage: Version(6),
-                flags: 1,
-                condition: SetCondition::IfVersion(Version(7)),
-                expiry: Expiry::In(Millis(3)),
-                return_old: true,
-            },
-            Operation::Extend { end: End::Front, value: b"x", create: true, version: Version(3) },
-            Operation::Extend { end: End::Back, value: b"x", create: false, version: Version(0) },
-            Operation::Increment { delta: i64::MIN },
-            Operation::IncrementFloat { delta: -0.25 },
-            Operation::Overwrite { offset: u32::MAX, value: b"x" },
-            Operation::SetBit { offset: 7, bit: true },
-            Operation::TakeOver {
-                from: b"other",
-                how: TakeOver { removes: true, only_if_absent: false },
-            },
-            Operation::TakeOver {
-                from: b"other",
-                how: TakeOver { removes: false, only_if_absent: true },
-            },
-            Operation::Count {
-                delta: u64::MAX,
-                decrement: true,
-                initial: Some((9, Expiry::In(Millis(4)))),
-                version: Version(1),
-            },
-            Operation::Count { delta: 1, decrement: false, initial: None, version: Version(0) },
-            Operation::Delete { version: Version(8), return_old: true },
-            Operation::Expire {
-                expiry: Expiry::Never,
-                condition: ExpireCondition::IfEarlier,
-                return_value: true,
-            },
-            Operation::Expire {
-                expiry: Expiry::At(Millis(9)),
-                condition: ExpireCondition::IfSomeAndEarlier,
-                return_value: false,
-            },
-        ];
-        let mut commands: Vec<_> = operations
-            .into_iter()
-            .chain([
-                Operation::Expect { version: Version(9), expires_at: None },
-                Operation::Expect { version: Version(9), expires_at: Some(Millis(0)) },
-                Operation::Ask { call: b"\x03\0\0\0\0\x02f", peek: true },
-                Operation::Change { call: b"\x40\x02\0\0\0\x02m" },
-                // It adds one to "n".
-                Operation::Transaction { commands: b"\x12\0\x01\0\0\0\0\0\x01\0\0\0\0\0\0\0n" },
-            ])
-            .map(|operation| Command { key: b"key", operation })
-            .collect();
-        commands.push(Command { key: b"", operation: Operation::Flush });
-        for eviction in [None, Some(Eviction::Lru), Some(Eviction::Sieve)] {
-            for bytes_max in [None, Some(1 << 40)] {
-                let operation = Operation::Limit { bytes_max, eviction };
-                commands.push(Command { key: b"", operation });
-            }
-        }
-        commands.push(Command { key: b"", operation: Operation::KeyCount });
-        commands.push(Command { key: b"", operation: Operation::Scan { cursor: 7, count: 10 } });
-        commands
-    }
-
-    #[test]
-    fn every_command_survives_its_encoding() {
-        for command in samples() {
-            let mut bytes = Vec::new();
-            command.encode(&mut bytes);
-            bytes.extend_from_slice(b"trailing");
-            let (decoded, length) = Command::decode(&bytes).expect("a command");
-            assert_eq!(decoded, command);
-            assert_eq!(length, bytes.len() - 8);
-        }
-    }
-
-    #[test]
-    fn every_prefix_is_truncated_and_no_byte_string_panics() {
-        for command in samples() {
-            let mut bytes = Vec::new();
-            command.encode(&mut bytes);
-            for length in 0..bytes.len() {
-                assert_eq!(Command::decode(&bytes[..length]), Err(DecodeError::Truncated));
-                assert_eq!(Command::check(&bytes[..length]), Err(DecodeError::Truncated));
-            }
-            for position in 0..bytes.len() {
-                for bit in 0..8 {
-                    let mut damaged = bytes.clone();
-                    damaged[position] ^= 1 << bit;
-                    let decoded = Command::decode(&damaged);
-                    assert_eq!(Command::check(&damaged), decoded.map(|(_, length)| length));
-                    if let Ok((command, length)) = decoded {
-                        assert_eq!(Command::key(&damaged), Ok((command.key, length)));
-                        assert_eq!(is_encoded_read(&damaged), command.operation.is_read());
-                    }
-                }
-            }
-        }
-        assert_eq!(Command::decode(&[200; 64]), Err(DecodeError::BadField));
-        assert_eq!(
-            Command::decode(&[200, 0, 0, 0, 0, 0, 0, 0]),
-            Err(DecodeError::UnknownOperation(200))
-        );
-    }
-}
+mod tests;

@@ -324,8 +324,8 @@ fn what_was_durable_comes_back_whatever_part_of_the_next_write_is_there() {
     }
 }
 
-/// A log of some frames, sealed; and where its frames end in its last segment.
-fn sealed_log() -> Play {
+/// A log of some frames, sealed; and the segment and the offset of the seal.
+fn sealed_log() -> (Play, (u64, usize)) {
     let mut play = Play::new(99);
     for _ in 0..12 {
         for _ in 0..3 {
@@ -338,12 +338,13 @@ fn sealed_log() -> Play {
     play.writer.tick();
     let operation = play.writer.next_write().expect("a seal");
     play.complete(&operation);
-    play
+    let DiskOperation::Write { segment, offset, .. } = operation else { panic!("not a write") };
+    (play, (segment, offset as usize))
 }
 
 #[test]
 fn a_flipped_bit_in_what_was_durable_is_never_taken_for_a_torn_tail() {
-    let play = sealed_log();
+    let (play, (sealed, seal_at)) = sealed_log();
     let whole = play.files.read().expect("a sound log");
     let mut refused = 0;
     for (&number, bytes) in &play.files.0 {
@@ -353,10 +354,12 @@ fn a_flipped_bit_in_what_was_durable_is_never_taken_for_a_torn_tail() {
             match files.read() {
                 Err(ReadError::Damaged(_)) => refused += 1,
                 Err(error) => panic!("{error}"),
-                // Padding, or what lies behind the end.
+                // Padding, the seal, which holds nothing, or what lies behind the end.
                 Ok(recovered) => {
                     play.check(&recovered);
-                    assert_eq!(recovered.next_sequence, whole.next_sequence, "byte {place}");
+                    let seal = seal_at..seal_at + super::FRAME_HEADER_BYTES;
+                    let lost = u64::from(number == sealed && seal.contains(&place));
+                    assert_eq!(recovered.next_sequence + lost, whole.next_sequence, "byte {place}");
                 }
             }
         }
@@ -366,7 +369,7 @@ fn a_flipped_bit_in_what_was_durable_is_never_taken_for_a_torn_tail() {
 
 #[test]
 fn misdirected_lost_and_shortened_parts_are_damage() {
-    let play = sealed_log();
+    let (play, _) = sealed_log();
     let (&last, bytes) = play.files.0.last_key_value().expect("a file");
     assert!(bytes.len() >= 4 * BLOCK_BYTES);
     let mut copied = play.files.clone();
@@ -383,7 +386,7 @@ fn misdirected_lost_and_shortened_parts_are_damage() {
 
 #[test]
 fn a_log_of_another_core_node_or_cluster_is_foreign() {
-    let play = sealed_log();
+    let (play, _) = sealed_log();
     let segments: Vec<_> = play
         .files
         .0
@@ -402,7 +405,7 @@ fn a_log_of_another_core_node_or_cluster_is_foreign() {
 
 #[test]
 fn a_log_that_is_written_anew_holds_the_same_and_nothing_else() {
-    let play = sealed_log();
+    let (play, _) = sealed_log();
     let mut recovered = play.files.read().expect("a sound log");
     let mut files = Files::default();
     let written = rewrite(IDENTITY, SEGMENT, &mut recovered.replicas, &mut |operation| {
