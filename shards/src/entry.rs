@@ -380,6 +380,7 @@ pub struct Commands<'a> {
 impl<'a> Iterator for Commands<'a> {
     type Item = Command<'a>;
 
+    #[inline(always)]
     fn next(&mut self) -> Option<Command<'a>> {
         let (command, length) = Command::decode(self.encoded).ok()?;
         self.encoded = &self.encoded[length..];
@@ -396,7 +397,7 @@ pub struct Keys<'a> {
 impl<'a> Iterator for Keys<'a> {
     type Item = &'a [u8];
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<&'a [u8]> {
         let (key, length) = Command::key(self.encoded).ok()?;
         self.encoded = &self.encoded[length..];

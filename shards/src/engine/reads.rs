@@ -88,18 +88,18 @@ impl ReadBatch {
         })
     }
 
-    /// Brings what the commands need into the caches before they run.
+    /// Looks the keys of the commands up before they run.
     pub fn ahead(&self) -> Ahead<impl Iterator<Item = &[u8]>> {
         Ahead::new(self.keys(), self.len())
     }
 
-    /// The keys of the commands in order.
+    /// The keys of the commands in order; an empty one for what is no command.
     fn keys(&self) -> impl Iterator<Item = &[u8]> {
         let mut start = 0;
-        self.items.iter().filter_map(move |item| {
+        self.items.iter().map(move |item| {
             let command = &self.bytes[start..item.end as usize];
             start = item.end as usize;
-            Some(Command::key(command).ok()?.0)
+            Command::key(command).unwrap_or_default().0
         })
     }
 

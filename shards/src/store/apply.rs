@@ -6,9 +6,9 @@
 //! effect makes its key the one used last. The commands of a transaction are applied one by one,
 //! each with its own version.
 //!
-//! The hot path, per command and on every replica: [`Store::apply`] for `Set`. What must not be
-//! added there: a view of the whole entry (`Entries::get`) where one field is wanted, a copy of a
-//! value that nobody asked for.
+//! The hot path, per command and on every replica: [`Store::apply_with`] for `Set`. What must not
+//! be added there: a view of the whole entry (`Entries::get`) where one field is wanted, a copy of
+//! a value that nobody asked for.
 
 mod collected;
 mod movement;
@@ -22,8 +22,8 @@ use super::policy::ActivePolicy;
 use super::stages::Part;
 use super::table::KeyHash;
 use super::{
-    Answer, DEADLINE_MAX, Outcome, ReadOutcome, SHARD_BYTES_MAX, Store, accounted_bytes, point,
-    time_left,
+    Answer, DEADLINE_MAX, Lookup, Outcome, ReadOutcome, SHARD_BYTES_MAX, Store, accounted_bytes,
+    point, time_left,
 };
 use crate::collections::{Call, Kind, Segmented};
 use crate::command::{
@@ -118,15 +118,67 @@ impl Store {
         command: &Command<'_>,
         answer: Answer,
     ) -> Outcome<'_> {
+        self.apply_with(self.look_up(command.key), version, command, answer)
+    }
+
+    /// [`Store::apply`] with the lookup that an [`Ahead`](super::Ahead) has made for this command.
+    #[inline(always)]
+    pub fn apply_with(
+        &mut self,
+        lookup: Lookup,
+        version: Version,
+        command: &Command<'_>,
+        answer: Answer,
+    ) -> Outcome<'_> {
+        if let Operation::Set { value, flags, condition, expiry, return_old } = command.operation
+            && condition == SetCondition::Always
+            && expiry != Expiry::Keep
+            && !return_old
+            && let Life::Until(deadline) = self.life(expiry, NO_DEADLINE)
+            && let content =
+                (Content { version, flags, deadline, key: command.key, value: [value, &[]] })
+            && self.set_in_place(lookup, &content)
+        {
+            let effect = Effect { flags, version, number: 1, deadline, ..Effect::bare(Status::Ok) };
+            return self.outcome(&effect);
+        }
+        self.apply_any(lookup, version, command, answer)
+    }
+
+    /// Writes over a live string of the same shape, if that is what the key has. Nothing is to be
+    /// freed, counted or evicted then. Returns whether it did.
+    #[inline(always)]
+    fn set_in_place(&mut self, lookup: Lookup, content: &Content<'_>) -> bool {
+        let Some(entry) = self.find_again(lookup, content.key) else { return false };
+        let is_possible = self.entries.can_overwrite(entry, content)
+            && self.entries.deadline(entry) > self.stamp.0
+            && Kind::of_flags(self.entries.flags(entry)).is_none()
+            && !self.is_too_large(content.key, content.value[0].len());
+        if is_possible {
+            self.overwrite(entry, content);
+        }
+        is_possible
+    }
+
+    /// The way that every command can take.
+    #[inline(never)]
+    pub(super) fn apply_any(
+        &mut self,
+        lookup: Lookup,
+        version: Version,
+        command: &Command<'_>,
+        answer: Answer,
+    ) -> Outcome<'_> {
         let bytes_max = self.bytes.max(self.bytes_max);
         let effect = match command.operation {
             Operation::Transaction { commands } => self.transact(version, commands, answer),
-            _ => self.carry_out(version, command, answer),
+            _ => self.carry_out(lookup, version, command, answer),
         };
         self.make_room(bytes_max, effect.written);
         self.outcome(&effect)
     }
 
+    #[inline(always)]
     fn outcome(&self, effect: &Effect) -> Outcome<'_> {
         Outcome {
             status: effect.status,
@@ -163,7 +215,7 @@ impl Store {
             searched += to_search;
             if !command.operation.is_read() {
                 let effect = match Movement::of(&command, encoded) {
-                    None => self.carry_out(version, &command, answer),
+                    None => self.carry_out(self.look_up(command.key), version, &command, answer),
                     Some((movement, length)) => {
                         encoded = &encoded[length..];
                         let effect = self.move_element(version, &movement);
@@ -209,7 +261,13 @@ impl Store {
     }
 
     /// Carries out a command that is not a transaction.
-    fn carry_out(&mut self, version: Version, command: &Command<'_>, answer: Answer) -> Effect {
+    fn carry_out(
+        &mut self,
+        lookup: Lookup,
+        version: Version,
+        command: &Command<'_>,
+        answer: Answer,
+    ) -> Effect {
         match command.operation {
             Operation::Get { .. }
             | Operation::GetStart { .. }
@@ -233,15 +291,20 @@ impl Store {
                 }
                 Effect { number, ..Effect::bare(Status::Ok) }
             }
-            _ => self.apply_to_key(version, command, answer),
+            _ => {
+                let target = self.target_with(lookup, command.key, version);
+                self.apply_to_key(target, command, answer)
+            }
         }
     }
 
-    fn apply_to_key(&mut self, version: Version, command: &Command<'_>, answer: Answer) -> Effect {
-        let key = command.key;
-        let hash = self.hash(key);
-        let found = self.find_live(hash, key);
-        let target = Target { key, hash, found, version };
+    fn apply_to_key(
+        &mut self,
+        target: Target<'_>,
+        command: &Command<'_>,
+        answer: Answer,
+    ) -> Effect {
+        let Target { key, found, .. } = target;
         let old_value = |wanted: bool| match answer {
             Answer::Wanted if wanted => OldValue::Keep,
             _ => OldValue::Drop,
@@ -325,15 +388,21 @@ impl Store {
         }
     }
 
-    /// The live entry of `key`. One that is due is removed, as its turn would have come anyway.
-    fn find_live(&mut self, hash: KeyHash, key: &[u8]) -> Option<Address> {
-        let entry = self.find(hash, key)?;
-        if self.entries.deadline(entry) <= self.stamp.0 {
-            self.remove(entry);
+    /// What a command on `key` works on. An entry that is due is removed, as its turn would have
+    /// come anyway.
+    #[inline]
+    fn target_with<'k>(&mut self, lookup: Lookup, key: &'k [u8], version: Version) -> Target<'k> {
+        let mut found = self.find_again(lookup, key);
+        if let Some(due) = found.take_if(|entry| self.entries.deadline(*entry) <= self.stamp.0) {
+            self.remove(due);
             self.statistics.expired += 1;
-            return None;
         }
-        Some(entry)
+        Target { key, hash: lookup.hash, found, version }
+    }
+
+    /// The same for a key that was not looked up.
+    fn target<'k>(&mut self, key: &'k [u8], version: Version) -> Target<'k> {
+        self.target_with(self.look_up(key), key, version)
     }
 
     /// The outcome of a command that changes nothing: it describes the entry as it is.
@@ -362,6 +431,7 @@ impl Store {
 
     /// Whether a value is too long for its setting, or for the limit even if it had a deadline and
     /// flags.
+    #[inline]
     pub(super) fn is_too_large(&self, key: &[u8], value_len: usize) -> bool {
         value_len as u64 > self.value_bytes_max
             || accounted_bytes(key.len(), value_len, true, true) > self.bytes_max
@@ -400,6 +470,7 @@ impl Store {
         }
     }
 
+    #[inline]
     fn life(&self, expiry: Expiry, current: u64) -> Life {
         let deadline = match expiry {
             Expiry::Never => return Life::Until(NO_DEADLINE),

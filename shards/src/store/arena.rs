@@ -160,9 +160,10 @@ impl Address {
         (self.0 >> UNIT_BITS) as usize
     }
 
+    /// Of its first byte, counted through all pages.
     #[inline]
-    fn page_number(self) -> u32 {
-        self.0 >> UNIT_BITS
+    fn position(self) -> usize {
+        self.0 as usize * UNIT_BYTES
     }
 
     #[inline]
@@ -235,28 +236,32 @@ impl Arena {
         }
     }
 
-    /// The bytes from an item's first to the end of its page.
+    /// The bytes from an item's first on, and others behind its last.
     #[inline]
     pub fn item(&self, address: Address) -> &[u8] {
-        &self.bytes.get(address.page_number())[address.offset()..]
+        self.bytes.rest(address.position())
     }
 
     /// The same, to be written.
     #[inline]
     pub fn item_mut(&mut self, address: Address) -> &mut [u8] {
-        &mut self.bytes.get_mut(address.page_number())[address.offset()..]
+        self.bytes.rest_mut(address.position())
     }
 
-    /// The bytes that every item has. Asking for them costs a third of asking for all.
+    /// The bytes that every item has. Their fields need no check of bounds.
     #[inline]
     pub fn head(&self, address: Address) -> &[u8; ITEM_BYTES_MIN] {
-        self.bytes.array(address.page_number(), address.offset())
+        let Some(head) = self.item(address).first_chunk() else { unreachable!("not an item") };
+        head
     }
 
     /// The same, to be written.
     #[inline]
     pub fn head_mut(&mut self, address: Address) -> &mut [u8; ITEM_BYTES_MIN] {
-        self.bytes.array_mut(address.page_number(), address.offset())
+        let Some(head) = self.item_mut(address).first_chunk_mut() else {
+            unreachable!("not an item")
+        };
+        head
     }
 
     /// Whether an item of `bytes` bytes can stay where one is.

@@ -17,15 +17,13 @@ use self::item::{Layout, Marks};
 use super::arena::{Address, Arena, ITEM_BYTES_MAX};
 use super::blocks::Blocks;
 use super::digest;
-use super::prefetch::prefetch;
+use super::prefetch::{LINE_BYTES, prefetch};
 use crate::collections::Segmented;
 use crate::ids::Version;
 use hashbrown::HashMap;
 
 /// The deadline of an entry without one.
 pub(super) const NO_DEADLINE: u64 = u64::MAX;
-/// Bytes of a cache line of most processors.
-const LINE_BYTES: usize = 64;
 /// Where a place in the expiry index is expected: none.
 pub(super) const NO_PLACE: u32 = u32::MAX;
 
@@ -95,13 +93,13 @@ impl<'a> Entry<'a> {
     }
 
     /// When it expires, in milliseconds of shard time, or [`NO_DEADLINE`].
-    #[inline]
+    #[inline(always)]
     pub fn deadline(&self) -> u64 {
         item::deadline_of(self.item, self.marks)
     }
 
     /// The client's flags.
-    #[inline]
+    #[inline(always)]
     pub fn flags(&self) -> u32 {
         item::flags_of(self.item, self.marks)
     }
@@ -167,8 +165,27 @@ impl<'a> Entry<'a> {
     #[inline]
     pub fn term_with(&self, hash: u64) -> u64 {
         let mark = u64::from(self.is_staged()) << 63;
-        let lengths_and_flags = (self.key_len as u64) << 32 | u64::from(self.flags());
-        digest::absorb(hash, [mark | lengths_and_flags, self.version.0, self.deadline()])
+        term(hash, self.key_len, [mark | u64::from(self.flags()), self.version.0, self.deadline()])
+    }
+}
+
+/// An entry's term of the digest, where `hash` is that of key and value.
+#[inline]
+fn term(hash: u64, key_len: usize, [flags, version, deadline]: [u64; 3]) -> u64 {
+    digest::absorb(hash, [(key_len as u64) << 32 | flags, version, deadline])
+}
+
+/// Whether two keys of the same length are equal. Most have 8 to 32 bytes, and for those a call to
+/// the C library costs more than the comparison.
+#[inline(always)]
+fn are_equal(one: &[u8], other: &[u8]) -> bool {
+    fn ends<const N: usize>(key: &[u8]) -> (Option<&[u8; N]>, Option<&[u8; N]>) {
+        (key.first_chunk(), key.last_chunk())
+    }
+    match one.len() {
+        8..16 => ends::<8>(one) == ends(other),
+        16..=32 => ends::<16>(one) == ends(other),
+        _ => one == other,
     }
 }
 
@@ -200,12 +217,12 @@ impl Entries {
     }
 
     /// Reads an entry.
-    #[inline]
+    #[inline(always)]
     pub fn get(&self, address: Address) -> Entry<'_> {
         self.read(self.arena.item(address))
     }
 
-    #[inline]
+    #[inline(always)]
     fn read<'a>(&'a self, item: &'a [u8]) -> Entry<'a> {
         let marks = Marks::of(item);
         let version = item::version_of(item, self.usual_epoch());
@@ -220,7 +237,7 @@ impl Entries {
     }
 
     /// Whether an entry's key is this one.
-    #[inline]
+    #[inline(always)]
     pub fn is_key(&self, address: Address, key: &[u8]) -> bool {
         let item = self.arena.item(address);
         let marks = Marks::of(item);
@@ -229,7 +246,7 @@ impl Entries {
         }
         let start = marks.data_at();
         match marks.has_block() {
-            false => &item[start..start + key.len()] == key,
+            false => are_equal(&item[start..start + key.len()], key),
             true => self.blocks.get(item::block_of(item, marks)).0.starts_with(key),
         }
     }
@@ -241,7 +258,7 @@ impl Entries {
 
     /// Whether an entry can be written over where it is with [`Entries::overwrite`]: what comes has
     /// its shape, which needs no block.
-    #[inline]
+    #[inline(always)]
     pub fn can_overwrite(&self, address: Address, content: &Content<'_>) -> bool {
         let item = self.arena.item(address);
         let marks = Marks::of(item);
@@ -252,15 +269,24 @@ impl Entries {
 
     /// Gives an entry, for which [`Entries::can_overwrite`] holds, another content, and sets when
     /// it was used. Returns its terms of the digest, the former and the present one.
+    #[inline(always)]
     pub fn overwrite(&mut self, address: Address, content: &Content<'_>, used: u16) -> (u64, u64) {
-        let former = self.get(address).term();
+        let usual = self.usual_epoch();
         let item = self.arena.item_mut(address);
+        let (marks, key_len, value) = (Marks::of(item), content.key.len(), content.value[0]);
+        let data = marks.data_at()..marks.data_at() + key_len + value.len();
+        let fields = [
+            u64::from(item::flags_of(item, marks)),
+            item::version_of(item, usual).0,
+            item::deadline_of(item, marks),
+        ];
         item::write_fields(item, content.version, content.flags, content.deadline);
         item::set_used(item, used);
-        let value = content.value[0];
-        let start = Marks::of(item).data_at() + content.key.len();
-        item[start..start + value.len()].copy_from_slice(value);
-        (former, self.get(address).term())
+        let data = &mut item[data];
+        let former = term(digest::hash_bytes(data), key_len, fields);
+        data[key_len..].copy_from_slice(value);
+        let fields = [u64::from(content.flags), content.version.0, content.deadline];
+        (former, term(digest::hash_bytes(data), key_len, fields))
     }
 
     /// Adds an entry without neighbours.
@@ -498,15 +524,25 @@ impl Entries {
         item::version_of(head, usual)
     }
 
-    /// The deadline alone, or [`NO_DEADLINE`].
+    /// Gives an entry `older` for its only neighbour. Returns how it stands then.
     #[inline]
+    pub fn link_behind(&mut self, address: Address, older: Address) -> Standing {
+        let usual = self.usual_epoch();
+        let head = self.arena.head_mut(address);
+        item::set_older(head, older);
+        item::set_newer(head, Address::NONE);
+        item::standing_of(head, usual)
+    }
+
+    /// The deadline alone, or [`NO_DEADLINE`].
+    #[inline(always)]
     pub fn deadline(&self, address: Address) -> u64 {
         let item = self.arena.item(address);
         item::deadline_of(item, Marks::of(item))
     }
 
     /// The flags alone.
-    #[inline]
+    #[inline(always)]
     pub fn flags(&self, address: Address) -> u32 {
         let item = self.arena.item(address);
         item::flags_of(item, Marks::of(item))
@@ -574,13 +610,18 @@ impl Entries {
         item::set_due(self.arena.item_mut(address), place);
     }
 
-    /// Asks for what its neighbours in the order of use look at, which may begin on one cache line
-    /// and end on the next.
-    #[inline]
-    pub fn prefetch_head(&self, address: Address) {
-        let head = self.arena.head(address);
-        prefetch(&head[0]);
-        prefetch(&head[item::HEADER_BYTES - 1]);
+    /// Asks for the headers of an entry's neighbours, which may begin on one cache line and end on
+    /// the next.
+    #[inline(always)]
+    pub fn prefetch_neighbours(&self, address: Address) {
+        let Standing { older, newer, .. } = self.standing(address);
+        for neighbour in [older, newer] {
+            if neighbour.is_some() {
+                let head = self.arena.head(neighbour);
+                prefetch(&head[0]);
+                prefetch(&head[item::HEADER_BYTES - 1]);
+            }
+        }
     }
 
     /// Asks for the first two cache lines of an entry. Most have no more, or one more.
@@ -728,6 +769,21 @@ mod tests {
             }
         }
         entries.check();
+    }
+
+    #[test]
+    fn keys_of_any_length_that_differ_in_one_byte_are_told_apart() {
+        let mut entries = Entries::new();
+        for length in 0..70 {
+            let key = vec![b'k'; length];
+            let address = entries.insert(&content(&key, b"k", 0, NO_DEADLINE));
+            assert!(entries.is_key(address, &key));
+            for place in 0..length {
+                let mut other = key.clone();
+                other[place] = b'x';
+                assert!(!entries.is_key(address, &other), "byte {place} of {length}");
+            }
+        }
     }
 
     #[test]

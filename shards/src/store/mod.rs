@@ -44,12 +44,13 @@ mod warm;
 pub use clock::ShardClock;
 pub(crate) use digest::{absorb, hash_bytes};
 pub(crate) use numbers::parse_signed;
+pub(crate) use prefetch::prefetch_bytes;
 pub use scan::{SCANNED_KEYS_MAX, scanned_keys};
 pub use scrub::ScrubProgress;
 pub use snapshot::{RestoreError, Restorer, SnapshotProgress};
 pub use stages::{STAGE_LIFE, STAGES_MAX};
 pub use touches::TOUCH_BYTES;
-pub use warm::Ahead;
+pub use warm::{Ahead, Lookup};
 
 use crate::collections::Kind;
 use crate::command::{Command, Operation, part_len_max, start_len_max};
@@ -400,6 +401,16 @@ impl Store {
     /// load something is always about to expire. A command that is not a read comes to
     /// [`Status::Invalid`].
     pub fn read(&mut self, command: &Command<'_>, running: Millis) -> ReadOutcome<'_> {
+        self.read_with(self.look_up(command.key), command, running)
+    }
+
+    /// [`Store::read`] with the lookup that an [`Ahead`] has made for this command.
+    pub fn read_with(
+        &mut self,
+        lookup: Lookup,
+        command: &Command<'_>,
+        running: Millis,
+    ) -> ReadOutcome<'_> {
         let (key, peek) = match command.operation {
             Operation::Get { peek }
             | Operation::GetStart { peek, .. }
@@ -416,8 +427,7 @@ impl Store {
             }
             _ => return ReadOutcome::Done(Outcome::bare(Status::Invalid)),
         };
-        let hash = self.hash(key);
-        let found = self.find(hash, key);
+        let found = self.find_again(lookup, key);
         let found = found.map(|address| (address, self.entries.deadline(address)));
         let Some((address, deadline)) = found.filter(|(_, deadline)| *deadline > self.stamp.0)
         else {
@@ -441,7 +451,7 @@ impl Store {
             self.touch(address);
         }
         if !peek {
-            self.leave_touch(hash, address, running.max(self.stamp));
+            self.leave_touch(lookup.hash, address, running.max(self.stamp));
         }
         if let Operation::Ask { call, .. } = command.operation {
             let now = running.max(self.stamp);
@@ -701,6 +711,7 @@ impl Store {
 
     /// [`Store::rewrite_with`] for the most frequent case: nobody has to be told of a new shape or
     /// address.
+    #[inline(always)]
     fn overwrite(&mut self, address: Address, content: &Content<'_>) {
         let (policy, mut queue) = self.policy_and_queue();
         policy.lift(&mut queue, address);
@@ -835,6 +846,7 @@ impl Store {
             let victim = policy.victim(&mut queue, written);
             self.remove(victim);
             self.statistics.evicted += 1;
+            self.warm_next_victim();
         }
     }
 
@@ -868,7 +880,7 @@ impl Store {
             Some(cursor) => cursor.keep(entries),
             None => Some(entries),
         };
-        let table = std::mem::replace(&mut self.table, Table::new());
+        let table = self.table.take_all();
         let expiry = std::mem::take(&mut self.expiry);
         self.retired.add(unneeded, Some(table), Some(expiry));
         self.stages = Stages::default();

@@ -69,13 +69,12 @@ impl Order {
     /// Adds an entry that has no neighbours yet as the newest.
     pub fn push_newest(&mut self, entries: &mut Entries, address: Address) {
         let former = std::mem::replace(&mut self.newest, address);
-        entries.set_newer(address, Address::NONE);
-        let version = entries.set_older(address, former);
+        let Standing { version, is_visited, .. } = entries.link_behind(address, former);
         match former.some() {
             Some(former) => self.pairs.add(pair(entries.set_newer(former, address), version)),
             None => self.oldest = address,
         }
-        if entries.is_visited(address) {
+        if is_visited {
             self.visits.add(visit(version));
         }
     }

@@ -112,27 +112,16 @@ impl<const BYTES: usize, const REGION_BYTES: usize> Pieces<BYTES, REGION_BYTES> 
         &self.regions[region].bytes()[place..place + BYTES]
     }
 
-    /// `N` bytes of a piece, from `start` on.
-    ///
-    /// # Panics
-    /// If they are not all in its region.
+    /// The bytes from the one at `position`, counted through all pieces, to the end of its region.
     #[inline]
-    pub fn array<const N: usize>(&self, number: u32, start: usize) -> &[u8; N] {
-        let (region, place) = Self::place(number);
-        match self.regions[region].bytes()[place + start..].first_chunk() {
-            Some(bytes) => bytes,
-            None => unreachable!("{N} bytes from {start} on are beyond the piece"),
-        }
+    pub fn rest(&self, position: usize) -> &[u8] {
+        &self.regions[position / REGION_BYTES].bytes()[position % REGION_BYTES..]
     }
 
     /// The same, to be written.
     #[inline]
-    pub fn array_mut<const N: usize>(&mut self, number: u32, start: usize) -> &mut [u8; N] {
-        let (region, place) = Self::place(number);
-        match self.regions[region].bytes_mut()[place + start..].first_chunk_mut() {
-            Some(bytes) => bytes,
-            None => unreachable!("{N} bytes from {start} on are beyond the piece"),
-        }
+    pub fn rest_mut(&mut self, position: usize) -> &mut [u8] {
+        &mut self.regions[position / REGION_BYTES].bytes_mut()[position % REGION_BYTES..]
     }
 
     /// A piece's bytes, to be written.

@@ -4,18 +4,27 @@
 //! hundred instructions before the load has ended. On a working set of a hundred thousand keys
 //! the waits took a tenth of the time of a SET; see `warm.rs`.
 //!
-//! Processors for which the standard library has no such hint read the byte.
+//! Processors for which the standard library has no such hint read the value.
 
-/// Asks for the cache line that `byte` lies on.
+/// Bytes of a cache line of most processors.
+pub const LINE_BYTES: usize = 64;
+
+/// Asks for the cache line that `value` begins on.
 #[inline]
-pub fn prefetch(byte: &u8) {
+pub fn prefetch<T: Copy>(value: &T) {
     #[cfg(target_arch = "x86_64")]
     {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
         // SAFETY: it is a hint, which reads nothing that a program could see and cannot fail. All
         // processors of this architecture have it.
-        unsafe { _mm_prefetch::<_MM_HINT_T0>(std::ptr::from_ref(byte).cast()) }
+        unsafe { _mm_prefetch::<_MM_HINT_T0>(std::ptr::from_ref(value).cast()) }
     }
     #[cfg(not(target_arch = "x86_64"))]
-    std::hint::black_box(*byte);
+    std::hint::black_box(*value);
+}
+
+/// Asks for the first `bytes_max` of some bytes, where each step through them depends on the last.
+#[inline]
+pub fn prefetch_bytes(bytes: &[u8], bytes_max: usize) {
+    bytes[..bytes.len().min(bytes_max)].iter().step_by(LINE_BYTES).for_each(prefetch);
 }

@@ -70,13 +70,15 @@ impl Retired {
     }
 
     /// Whether there is nothing to be freed.
-    #[cfg(test)]
     pub fn is_empty(&self) -> bool {
         self.waiting() == 0 && self.collections.is_empty() && self.flushed.is_empty()
     }
 
     /// Frees some.
     pub fn free_some(&mut self) {
+        if self.is_empty() {
+            return;
+        }
         self.free_collections();
         let mut budget = FREED_AT_ONCE * self.waiting();
         while let Some(entries) = self.entries.front_mut().filter(|_| budget > 0) {

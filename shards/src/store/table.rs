@@ -127,10 +127,22 @@ fn chunks_for(keys: usize) -> usize {
         .unwrap_or(least)
 }
 
+/// How often a key was added to a part, removed from it, or led to another address: modulo 2^32,
+/// which is far more than one log entry does.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Changes(u32);
+
+impl Changes {
+    fn count(&mut self) {
+        self.0 = self.0.wrapping_add(1);
+    }
+}
+
 #[derive(Debug, Default)]
 struct Part {
     chunks: Row,
     len: usize,
+    changes: Changes,
 }
 
 /// A chunk and a place in it.
@@ -138,7 +150,7 @@ type Place = (usize, usize);
 
 impl Part {
     fn with_room_for(keys: usize) -> Self {
-        Part { chunks: Row::new(chunks_for(keys)), len: 0 }
+        Part { chunks: Row::new(chunks_for(keys)), ..Part::default() }
     }
 
     /// The chunks that a search comes by, in order.
@@ -146,7 +158,7 @@ impl Part {
     fn route(&self, hash: KeyHash) -> impl Iterator<Item = usize> + use<> {
         let count = self.chunks.len();
         let home = hash.home(count);
-        (home..count).chain(0..home)
+        (home..home + count).map(move |number| if number < count { number } else { number - count })
     }
 
     /// The first place with the key's tag for which `is_it` holds.
@@ -195,7 +207,7 @@ impl Part {
     /// Moves all keys to a part of another size.
     #[cold]
     fn resize(&mut self, chunks: usize, keys: &impl Keys) {
-        let resized = Part { chunks: Row::new(chunks), len: 0 };
+        let resized = Part { chunks: Row::new(chunks), len: 0, changes: self.changes };
         let former = std::mem::replace(self, resized);
         for group in former.chunks.groups() {
             let addresses = || group.iter().flat_map(Chunk::addresses);
@@ -218,6 +230,22 @@ impl Table {
     /// An empty table.
     pub fn new() -> Self {
         Table { parts: (0..1 << PART_BITS).map(|_| Part::default()).collect(), len: 0 }
+    }
+
+    /// Takes all keys out at once.
+    pub fn take_all(&mut self) -> Table {
+        let taken = std::mem::replace(self, Table::new());
+        for (part, former) in self.parts.iter_mut().zip(&taken.parts) {
+            part.changes = former.changes;
+            part.changes.count();
+        }
+        taken
+    }
+
+    /// As long as this stays the same, so does what is found for a key with this hash.
+    #[inline]
+    pub fn changes(&self, hash: KeyHash) -> Changes {
+        self.parts[hash.part()].changes
     }
 
     /// Number of keys.
@@ -262,19 +290,40 @@ impl Table {
         Some(part.chunks.get(chunk).address(place))
     }
 
-    /// Asks for where a search begins.
+    /// Asks for the part that a search goes through.
     #[inline]
-    pub fn prefetch(&self, hash: KeyHash) {
+    pub fn prefetch_part(&self, hash: KeyHash) {
+        self.parts[hash.part()].chunks.prefetch();
+    }
+
+    /// Asks for the chunk where it begins.
+    #[inline]
+    pub fn prefetch_chunk(&self, hash: KeyHash) {
         let chunks = &self.parts[hash.part()].chunks;
         if chunks.len() > 0 {
             chunks.get(hash.home(chunks.len())).prefetch();
         }
     }
 
-    /// The entry that a key with this hash most likely has: no key is compared.
+    /// The entry that a key with this hash most likely has: no key is compared. [`Address::NONE`]
+    /// if it has none for certain. `runner_up` is told of a second one that is at hand.
     #[inline]
-    pub fn candidate(&self, hash: KeyHash) -> Option<Address> {
-        self.find(hash, |_| true)
+    pub fn candidate(&self, hash: KeyHash, runner_up: impl FnOnce(Address)) -> Address {
+        let part = &self.parts[hash.part()];
+        for number in part.route(hash) {
+            let chunk = part.chunks.get(number);
+            let mut addresses = chunk.places_of(hash.tag()).map(|place| chunk.address(place));
+            if let Some(first) = addresses.next() {
+                if let Some(second) = addresses.next() {
+                    runner_up(second);
+                }
+                return first;
+            }
+            if chunk.passed() == 0 {
+                break;
+            }
+        }
+        Address::NONE
     }
 
     /// The entry whose key has this name; nothing if there are two.
@@ -299,6 +348,7 @@ impl Table {
             part.resize(more_chunks(chunks), keys);
         }
         part.insert(hash, address);
+        part.changes.count();
         self.len += 1;
     }
 
@@ -334,6 +384,7 @@ impl Table {
             return;
         };
         part.remove(hash, place);
+        part.changes.count();
         self.len -= 1;
         let chunks = part.chunks.len();
         if part.len * 100 < chunks * KEYS_PER_HUNDRED_CHUNKS_MIN && chunks > 1 {
@@ -349,6 +400,7 @@ impl Table {
         if let Some((part, chunk, place)) = found.or_else(|| self.search(old)) {
             let chunk = self.parts[part].chunks.get_mut(chunk);
             chunk.set(place, chunk.tag(place), new);
+            self.parts[part].changes.count();
         }
     }
 
@@ -360,6 +412,7 @@ impl Table {
         if let Some((part, chunk, place)) = self.search(address) {
             let part = &mut self.parts[part];
             part.chunks.get_mut(chunk).clear(place);
+            part.changes.count();
             part.len -= 1;
             self.len -= 1;
         }

@@ -1,112 +1,197 @@
-//! Touching the memory that the next commands will need, before they need it.
+//! Looking the keys of the next commands up together, and touching the memory that they will need.
 //!
 //! A store larger than the processor's caches misses them several times per command: in the table,
 //! in the entry, in the entry's neighbours. Each miss depends on the one before, but those of
 //! different commands, or touches, do not depend on each other. So a batch is walked through level
-//! by level, and each level asks for the memory that the next will look at. On a working set of a
-//! hundred thousand keys this takes off about a third of the time of applying. Reads move nothing
+//! by level, and each level asks for the memory that the next will look at (group prefetching:
+//! S. Chen et al., "Improving hash join performance through prefetching", 2004). Reads move nothing
 //! in the order of use, so they leave the neighbours alone.
 //!
-//! It changes nothing, and finding the wrong entry (the hash alone decides here) costs nothing but
-//! time.
+//! What was found is handed to the command as a [`Lookup`], which spares it a search of its own.
+//!
+//! Invariant: a command comes to the same with a lookup as without. A lookup counts only until its
+//! part of the table changes, and no entry leaves its address without such a change.
 
 use super::Store;
 use super::arena::Address;
-use super::table::KeyHash;
+use super::policy::Policy as _;
+use super::table::{Changes, KeyHash};
 
 /// Commands, or touches, walked through at once. More would push the first ones out of the nearest
 /// cache.
 pub(super) const WARM_COMMANDS_MAX: usize = 32;
 
-/// The keys of a run of commands, ahead of those that are carried out.
+/// Where a key was in a store, within one log entry or between two.
+#[derive(Clone, Copy, Debug)]
+pub struct Lookup {
+    pub(super) hash: KeyHash,
+    address: Address,
+    as_of: Changes,
+}
+
+/// The keys of a run of commands, ahead of those that are carried out. All of the run is for one
+/// store, which begins no log entry meanwhile.
 pub struct Ahead<K> {
     keys: K,
-    commands: usize,
-    ordinal: usize,
+    /// A command that is alone has nobody to wait for memory with.
+    group: Option<Group>,
+    /// Lookups of the group that were handed out.
+    taken: usize,
 }
 
-impl<'k, K: Iterator<Item = &'k [u8]>> Ahead<K> {
-    /// For so many commands with these keys.
-    pub fn new(keys: K, commands: usize) -> Ahead<K> {
-        Ahead { keys, commands, ordinal: 0 }
-    }
-
-    /// To be called before each write of the run.
-    pub fn before_write(&mut self, store: &Store) {
-        if self.is_due() {
-            store.warm_writes(self.keys.by_ref().take(WARM_COMMANDS_MAX));
-        }
-    }
-
-    /// To be called before each read of the run.
-    pub fn before_read(&mut self, store: &Store) {
-        if self.is_due() {
-            store.warm_reads(self.keys.by_ref().take(WARM_COMMANDS_MAX));
-        }
-    }
-
-    /// Once per so many commands. For a single one it would be to look everything up twice.
-    fn is_due(&mut self) -> bool {
-        let ordinal = self.ordinal;
-        self.ordinal += 1;
-        self.commands > 1 && ordinal.is_multiple_of(WARM_COMMANDS_MAX)
-    }
-}
-
-/// The entries that some hashes most likely lead to.
-struct Candidates {
+/// Keys that were looked up together.
+struct Group {
+    hashes: [KeyHash; WARM_COMMANDS_MAX],
     addresses: [Address; WARM_COMMANDS_MAX],
+    as_of: [Changes; WARM_COMMANDS_MAX],
     count: usize,
 }
 
-impl Candidates {
-    fn iter(&self) -> impl Iterator<Item = Address> {
-        self.addresses[..self.count].iter().copied()
+impl Group {
+    #[inline]
+    fn new() -> Self {
+        let addresses = [Address::FIRST; WARM_COMMANDS_MAX];
+        Group { hashes: Default::default(), addresses, as_of: Default::default(), count: 0 }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Access {
+    Read,
+    Write,
+}
+
+impl<'k, K: Iterator<Item = &'k [u8]>> Ahead<K> {
+    /// For so many commands with these keys: one for each, in their order.
+    #[inline]
+    pub fn new(keys: K, commands: usize) -> Ahead<K> {
+        Ahead { keys, group: (commands > 1).then(Group::new), taken: 0 }
+    }
+
+    /// The lookup for the next write of the run.
+    #[inline]
+    pub fn next_write(&mut self, store: &Store) -> Lookup {
+        self.next(store, Access::Write)
+    }
+
+    /// The lookup for the next read of the run.
+    #[inline]
+    pub fn next_read(&mut self, store: &Store) -> Lookup {
+        self.next(store, Access::Read)
+    }
+
+    #[inline(always)]
+    fn next(&mut self, store: &Store, access: Access) -> Lookup {
+        let Some(group) = &mut self.group else {
+            return store.look_up(self.keys.next().unwrap_or_default());
+        };
+        if self.taken == group.count {
+            store.look_up_group(&mut self.keys, access, group);
+            self.taken = 0;
+        }
+        let (Group { hashes, addresses, as_of, .. }, place) = (group, self.taken);
+        self.taken += 1;
+        Lookup { hash: hashes[place], address: addresses[place], as_of: as_of[place] }
     }
 }
 
 impl Store {
+    /// Looks a single key up.
+    #[inline]
+    pub(super) fn look_up(&self, key: &[u8]) -> Lookup {
+        let hash = self.hash(key);
+        let address = self.find(hash, key).unwrap_or(Address::NONE);
+        Lookup { hash, address, as_of: self.table.changes(hash) }
+    }
+
+    /// The entry that `key` has now. `lookup` was made for it.
+    #[inline(always)]
+    pub(super) fn find_again(&self, lookup: Lookup, key: &[u8]) -> Option<Address> {
+        debug_assert_eq!(lookup.hash, self.hash(key), "the lookup of another key");
+        match self.table.changes(lookup.hash) == lookup.as_of {
+            true => lookup.address.some(),
+            false => self.find(lookup.hash, key),
+        }
+    }
+
+    /// Looks up as many of the next `keys` as a group takes.
+    #[inline(never)]
+    fn look_up_group<'k>(
+        &self,
+        keys: impl Iterator<Item = &'k [u8]>,
+        access: Access,
+        group: &mut Group,
+    ) {
+        let mut wanted: [&[u8]; WARM_COMMANDS_MAX] = Default::default();
+        let hashes = wanted.iter_mut().zip(keys).map(|(place, key)| {
+            *place = key;
+            self.hash(key)
+        });
+        self.find_candidates(hashes, group);
+        let candidates = group.addresses[..group.count].iter_mut().zip(&group.hashes).zip(&wanted);
+        for ((address, &hash), key) in candidates {
+            if address.is_some() && !self.entries.is_key(*address, key) {
+                *address = self.find(hash, key).unwrap_or(Address::NONE);
+            }
+            if address.is_some() {
+                self.entries.prefetch_end(*address);
+                if access == Access::Write {
+                    self.entries.prefetch_neighbours(*address);
+                }
+            }
+        }
+    }
+
     /// Brings what writes to `keys` will need into the caches; at most [`WARM_COMMANDS_MAX`] of
     /// them.
     pub(crate) fn warm_writes<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         self.warm_hashes(keys.map(|key| self.hash(key)));
     }
 
-    /// The same for reads of `keys`.
-    fn warm_reads<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
-        for address in self.candidates(keys.map(|key| self.hash(key))).iter() {
-            self.entries.prefetch_end(address);
-        }
-    }
-
     /// [`Store::warm_writes`] for keys of which only the hash is known.
     pub(super) fn warm_hashes(&self, hashes: impl Iterator<Item = KeyHash>) {
-        for address in self.candidates(hashes).iter() {
+        let mut group = Group::new();
+        self.find_candidates(hashes, &mut group);
+        for address in group.addresses[..group.count].iter().filter_map(|address| address.some()) {
             self.entries.prefetch_end(address);
-            let neighbours = [self.entries.older(address), self.entries.newer(address)];
-            for neighbour in neighbours.into_iter().filter_map(Address::some) {
-                self.entries.prefetch_head(neighbour);
+            self.entries.prefetch_neighbours(address);
+        }
+    }
+
+    /// Fills a group with the entries that keys with these hashes most likely have, and asks for
+    /// their beginnings. Where it gets none, there is none.
+    ///
+    /// The loops are short so that the processor has many rounds of each under way at once.
+    #[inline]
+    fn find_candidates(&self, hashes: impl Iterator<Item = KeyHash>, group: &mut Group) {
+        let mut count = 0;
+        for (place, hash) in group.hashes.iter_mut().zip(hashes) {
+            self.table.prefetch_part(hash);
+            *place = hash;
+            count += 1;
+        }
+        group.count = count;
+        let hashes = &group.hashes[..count];
+        for (as_of, &hash) in group.as_of.iter_mut().zip(hashes) {
+            *as_of = self.table.changes(hash);
+            self.table.prefetch_chunk(hash);
+        }
+        for (place, &hash) in group.addresses.iter_mut().zip(hashes) {
+            *place = self.table.candidate(hash, |other| self.entries.prefetch_start(other));
+            if place.is_some() {
+                self.entries.prefetch_start(*place);
             }
         }
     }
 
-    /// The entries that keys with these hashes most likely have, whose beginnings are on their way.
-    fn candidates(&self, hashes: impl Iterator<Item = KeyHash>) -> Candidates {
-        let mut wanted = [KeyHash::default(); WARM_COMMANDS_MAX];
-        let mut wanted_count = 0;
-        for (place, hash) in wanted.iter_mut().zip(hashes) {
-            self.table.prefetch(hash);
-            *place = hash;
-            wanted_count += 1;
+    /// Asks for what the next eviction will need, after one has brought the beginning of its
+    /// victim: a full store evicts with most writes.
+    pub(super) fn warm_next_victim(&self) {
+        let Some(victim) = self.policy.hand().some().or(self.order.oldest().some()) else { return };
+        self.entries.prefetch_end(victim);
+        if let Some(next) = self.entries.newer(victim).some() {
+            self.entries.prefetch_start(next);
         }
-        let mut found = Candidates { addresses: [Address::NONE; WARM_COMMANDS_MAX], count: 0 };
-        for &hash in &wanted[..wanted_count] {
-            if let Some(address) = self.table.candidate(hash) {
-                self.entries.prefetch_start(address);
-                found.addresses[found.count] = address;
-                found.count += 1;
-            }
-        }
-        found
+        self.table.prefetch_chunk(self.hash(self.entries.get(victim).key()));
     }
 }

@@ -21,7 +21,7 @@ use crate::entry::EntryReader;
 use crate::ids::{Formation, Index, ShardId, Term, Version};
 use crate::raft_log::{EntryRef, FORMATION};
 use crate::reader::Reader;
-use crate::store::{Answer, Restorer, SnapshotProgress, Store, StoreSettings};
+use crate::store::{Ahead, Answer, Restorer, SnapshotProgress, Store, StoreSettings};
 use crate::upkeep;
 
 /// A segment as it was found.
@@ -445,9 +445,11 @@ impl RecoveredReplica {
         let reader = EntryReader::new(entry.data)
             .map_err(|error| format!("entry {} cannot be read: {error}", entry.index))?;
         upkeep::begin_entry(&mut self.store, reader.opening(), reader.work());
+        let mut ahead = Ahead::new(reader.keys(), reader.len());
         for (ordinal, command) in reader.commands().enumerate() {
             let version = Version::new(epoch, Index(entry.index), ordinal);
-            self.store.apply(version, &command, Answer::Unwanted);
+            let lookup = ahead.next_write(&self.store);
+            self.store.apply_with(lookup, version, &command, Answer::Unwanted);
         }
         Ok(())
     }

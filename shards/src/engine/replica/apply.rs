@@ -23,7 +23,7 @@ use crate::entry::EntryReader;
 use crate::ids::{Index, Millis, Term, Version};
 use crate::raft_log::EntryRef;
 use crate::reply::Status;
-use crate::store::{Ahead, Answer, Opening, ReadOutcome, ShardClock};
+use crate::store::{Ahead, Answer, Lookup, Opening, ReadOutcome, ShardClock, prefetch_bytes};
 use crate::upkeep;
 
 /// Log bytes kept although nobody is known to lack them: by a follower, which does not know who
@@ -35,6 +35,9 @@ const LOG_REST_BYTES_ALONE: usize = 1 << 10;
 const LOG_TAIL_BYTES: usize = 1 << 20;
 /// Log bytes at which even entries that a follower lacks are cut; it gets a snapshot then.
 const LOG_BYTES_MAX: usize = 16 << 20;
+/// An entry has left the processor's caches by the time that it is committed. Behind so many bytes
+/// of it the processor fetches ahead by itself.
+const PREFETCHED_BYTES_MAX: usize = 4 << 10;
 
 impl Replica {
     pub(super) fn restore(
@@ -211,19 +214,8 @@ impl Replica {
         Ok(())
     }
 
-    fn apply_commands(
-        &mut self,
-        now: Now,
-        index: Index,
-        data: &[u8],
-        own: Option<Proposed>,
-        courier: &mut Courier<'_>,
-    ) -> Result<(), String> {
-        let reader = EntryReader::new(data)
-            .map_err(|error| format!("entry {index} cannot be read: {error}"))?;
-        courier.work.spend(reader.work() as u64, 0);
-        let epoch = self.formation.as_ref().map_or(0, |formation| formation.epoch);
-        let view = self.view();
+    /// Brings clock and store to the time of an entry.
+    fn begin_entry(&mut self, now: Now, reader: &EntryReader<'_>) {
         if self.leads() {
             self.clock.raise_to(reader.stamp(), now);
         } else {
@@ -235,12 +227,32 @@ impl Replica {
         };
         let opening = Opening { stamp: expires_by, ..reader.opening() };
         upkeep::begin_entry(&mut self.store, opening, reader.work());
+    }
+
+    fn apply_commands(
+        &mut self,
+        now: Now,
+        index: Index,
+        data: &[u8],
+        own: Option<Proposed>,
+        courier: &mut Courier<'_>,
+    ) -> Result<(), String> {
+        prefetch_bytes(data, PREFETCHED_BYTES_MAX);
+        let reader = EntryReader::new(data)
+            .map_err(|error| format!("entry {index} cannot be read: {error}"))?;
+        courier.work.spend(reader.work() as u64, 0);
+        self.begin_entry(now, &reader);
+        let epoch = self.formation.as_ref().map_or(0, |formation| formation.epoch);
+        let view = self.view();
         let mut ahead = Ahead::new(reader.keys(), reader.len());
+        // Through an adapter of iterators each command would be put together and then moved.
+        let mut commands = reader.commands();
         let Some(own) = own else {
-            for (ordinal, command) in reader.commands().enumerate() {
-                ahead.before_write(&self.store);
+            for ordinal in 0..reader.len() {
+                let Some(command) = commands.next() else { break };
+                let lookup = ahead.next_write(&self.store);
                 let version = Version::new(epoch, index, ordinal);
-                self.store.apply(version, &command, Answer::Unwanted);
+                self.store.apply_with(lookup, version, &command, Answer::Unwanted);
             }
             self.operations += reader.work() as u64;
             return Ok(());
@@ -252,13 +264,14 @@ impl Replica {
         let mut reads_ahead = own.riders.batch().ahead();
         let mut riders = own.riders.iter();
         let mut rider = riders.next();
-        for (ordinal, command) in reader.commands().enumerate() {
-            ahead.before_write(&self.store);
+        for ordinal in 0..reader.len() {
+            let Some(command) = commands.next() else { break };
+            let lookup = ahead.next_write(&self.store);
             while let Some((position, parcel)) = rider
                 && position <= ordinal
             {
-                reads_ahead.before_read(&self.store);
-                self.run_read(reader.stamp(), &parcel, None, courier);
+                let lookup = reads_ahead.next_read(&self.store);
+                self.run_read(lookup, reader.stamp(), &parcel, None, courier);
                 rider = riders.next();
             }
             let version = Version::new(epoch, index, ordinal);
@@ -266,21 +279,21 @@ impl Replica {
             let whose = if is_swapped { ordinal ^ 1 } else { ordinal };
             match own.waiting.at(whose) {
                 Some((origin, _)) if self.can_tell(&command.operation) => {
-                    let outcome = self.store.apply(version, &command, Answer::Wanted);
+                    let outcome = self.store.apply_with(lookup, version, &command, Answer::Wanted);
                     courier.deliver(self.shard, view, origin, &outcome);
                 }
                 Some((origin, _)) => {
-                    self.store.apply(version, &command, Answer::Unwanted);
+                    self.store.apply_with(lookup, version, &command, Answer::Unwanted);
                     courier.fail(self.shard, view, &[origin], Status::ReplicaStopped);
                 }
                 None => {
-                    self.store.apply(version, &command, Answer::Unwanted);
+                    self.store.apply_with(lookup, version, &command, Answer::Unwanted);
                 }
             }
         }
         for (_, parcel) in rider.into_iter().chain(riders) {
-            reads_ahead.before_read(&self.store);
-            self.run_read(reader.stamp(), &parcel, None, courier);
+            let lookup = reads_ahead.next_read(&self.store);
+            self.run_read(lookup, reader.stamp(), &parcel, None, courier);
         }
         self.spare_lists.keep(own.waiting);
         // Where more keys are due, or above the limit, than one entry removes, the next goes on.
@@ -359,8 +372,8 @@ impl Replica {
     ) {
         let mut ahead = batch.ahead();
         for parcel in batch.iter() {
-            ahead.before_read(&self.store);
-            self.run_read(running, &parcel, barred_by, courier);
+            let lookup = ahead.next_read(&self.store);
+            self.run_read(lookup, running, &parcel, barred_by, courier);
         }
     }
 
@@ -368,6 +381,7 @@ impl Replica {
     #[inline]
     fn run_read(
         &mut self,
+        lookup: Lookup,
         running: Millis,
         parcel: &Parcel<'_>,
         barred_by: Option<(Index, Term)>,
@@ -384,7 +398,7 @@ impl Replica {
             courier.fail(self.shard, view, &[parcel.origin], Status::Invalid);
             return;
         };
-        match self.store.read(command, running) {
+        match self.store.read_with(lookup, command, running) {
             ReadOutcome::Done(outcome) => {
                 courier.deliver(self.shard, view, parcel.origin, &outcome);
             }

@@ -172,12 +172,12 @@ impl Replica {
             let Some((batch, running)) = runnable else { return };
             let mut ahead = batch.ahead();
             for parcel in batch.iter() {
-                ahead.before_read(&self.store);
+                let lookup = ahead.next_read(&self.store);
                 let Ok((command, _)) = Command::decode(parcel.command) else {
                     courier.fail(self.shard, view, &[parcel.origin], Status::Invalid);
                     continue;
                 };
-                match self.store.read(&command, running) {
+                match self.store.read_with(lookup, &command, running) {
                     ReadOutcome::Done(outcome) => {
                         courier.counts.follower += 1;
                         courier.deliver(self.shard, view, parcel.origin, &outcome);

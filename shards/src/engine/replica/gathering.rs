@@ -2,7 +2,7 @@
 //!
 //! Commands are gathered in the order in which they come, into entries as full as entries may be;
 //! when they are proposed is the business of the turn. Gathering a command copies it, and in steady
-//! state allocates nothing: every entry begins with as much memory as the last one needed, and
+//! state allocates nothing: every entry begins with more memory than the last one needed, and
 //! lists of who waits are used again. A long write comes as an entry, and is not copied.
 
 use super::super::{Courier, Origin, Parcel};
@@ -109,7 +109,8 @@ impl Replica {
             .is_some_and(|gathered| gathered.builder.has_room_for(parcel.command));
         if !has_room {
             self.gathered.push_back(Gathered {
-                builder: EntryBuilder::with_reserve(self.last_entry_bytes),
+                // With exactly as much, every second entry would be copied to grow.
+                builder: EntryBuilder::with_reserve(self.last_entry_bytes / 2 * 3),
                 waiting: self.spare_lists.take(),
                 ..Gathered::default()
             });

@@ -4,7 +4,7 @@
 //! that has it, and [`Action::Receive`] behind it the one that gets it. Each of the keys that are
 //! written needs a version of its own, and a transaction has one for each command.
 
-use super::{Effect, Target};
+use super::Effect;
 use crate::collections::{Action, Call, Elements, Kind};
 use crate::command::{Command, Operation};
 use crate::ids::Version;
@@ -80,11 +80,6 @@ impl Store {
         // Of one list that gives to itself it is the last write that counts.
         let written = if from == to { taken.written } else { received.written };
         Effect { written, ..taken }
-    }
-
-    fn target<'k>(&mut self, key: &'k [u8], version: Version) -> Target<'k> {
-        let hash = self.hash(key);
-        Target { key, hash, found: self.find_live(hash, key), version }
     }
 
     /// The element that is to be moved, as it is packed.

@@ -13,8 +13,7 @@ const COPIED_SHARE: u64 = 1_024;
 impl Store {
     /// See [`Operation::TakeOver`](crate::command::Operation::TakeOver).
     pub(super) fn take_over(&mut self, target: Target<'_>, from: &[u8], how: TakeOver) -> Effect {
-        let hash = self.hash(from);
-        let Some(source) = self.find_live(hash, from) else {
+        let Some(source) = self.target(from, target.version).found else {
             return Effect::bare(Status::NotFound);
         };
         if how.only_if_absent && target.found.is_some() {

@@ -77,65 +77,60 @@ impl ActivePolicy {
             ActivePolicy::Sieve(_) => Eviction::Sieve,
         }
     }
+}
 
-    /// The policy as such.
-    #[inline]
-    fn policy(&mut self) -> &mut dyn Policy {
-        match self {
-            ActivePolicy::Lru(lru) => lru,
-            ActivePolicy::Sieve(sieve) => sieve,
+/// Calls the policy that is active. Through a trait object the call would not be inlined.
+macro_rules! active {
+    ($policies:ident.$($call:tt)*) => {
+        match $policies {
+            ActivePolicy::Lru(lru) => lru.$($call)*,
+            ActivePolicy::Sieve(sieve) => sieve.$($call)*,
         }
-    }
+    };
 }
 
 impl Policy for ActivePolicy {
     #[inline]
     fn insert(&mut self, queue: &mut Queue<'_>, entry: Address) {
-        self.policy().insert(queue, entry);
+        active!(self.insert(queue, entry));
     }
 
     #[inline]
     fn touch(&mut self, queue: &mut Queue<'_>, entry: Address) {
-        self.policy().touch(queue, entry);
+        active!(self.touch(queue, entry));
     }
 
     #[inline]
     fn lift(&mut self, queue: &mut Queue<'_>, entry: Address) {
-        self.policy().lift(queue, entry);
+        active!(self.lift(queue, entry));
     }
 
     #[inline]
     fn lower(&mut self, queue: &mut Queue<'_>, former: Address, entry: Address) {
-        self.policy().lower(queue, former, entry);
+        active!(self.lower(queue, former, entry));
     }
 
     #[inline]
     fn remove(&mut self, queue: &mut Queue<'_>, entry: Address) {
-        self.policy().remove(queue, entry);
+        active!(self.remove(queue, entry));
     }
 
     #[inline]
     fn victim(&mut self, queue: &mut Queue<'_>, spared: Address) -> Address {
-        self.policy().victim(queue, spared)
+        active!(self.victim(queue, spared))
     }
 
     fn hand(&self) -> Address {
-        match self {
-            ActivePolicy::Lru(lru) => lru.hand(),
-            ActivePolicy::Sieve(sieve) => sieve.hand(),
-        }
+        active!(self.hand())
     }
 
     #[inline]
     fn wants_touch(&self, is_visited: bool, is_fresh: bool) -> bool {
-        match self {
-            ActivePolicy::Lru(lru) => lru.wants_touch(is_visited, is_fresh),
-            ActivePolicy::Sieve(sieve) => sieve.wants_touch(is_visited, is_fresh),
-        }
+        active!(self.wants_touch(is_visited, is_fresh))
     }
 
     #[inline]
     fn entry_moved(&mut self, old: Address, new: Address) {
-        self.policy().entry_moved(old, new);
+        active!(self.entry_moved(old, new));
     }
 }

@@ -158,6 +158,9 @@ impl Cursor {
             let mut steps = STEPS_MAX;
             while let Some(entry) = self.next.some().filter(|_| out.len() < end && steps > 0) {
                 steps -= 1;
+                if let Some(next) = entries.newer(entry).some() {
+                    entries.prefetch_start(next);
+                }
                 if entries.snapshot(entry) != self.number {
                     push_record(out, entries, entry, IN_ORDER, Version(0));
                     entries.set_snapshot(entry, self.number);

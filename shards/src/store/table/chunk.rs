@@ -124,8 +124,7 @@ impl Iterator for Places {
 /// The chunks of a part, in order.
 #[derive(Debug, Default)]
 pub(super) struct Row {
-    #[expect(clippy::vec_box, reason = "pieces of equal size in place of one are the point")]
-    groups: Vec<Box<[Chunk; GROUP]>>,
+    groups: Box<[Box<[Chunk; GROUP]>]>,
     len: usize,
 }
 
@@ -140,6 +139,12 @@ impl Row {
     #[inline]
     pub fn len(&self) -> usize {
         self.len
+    }
+
+    /// Asks for what tells where the chunks are.
+    #[inline]
+    pub fn prefetch(&self) {
+        prefetch(&self.len);
     }
 
     /// A chunk by its number.
@@ -167,7 +172,6 @@ impl Row {
     /// Memory of the chunks, in bytes.
     #[cfg(test)]
     pub fn bytes(&self) -> usize {
-        self.groups.len() * size_of::<[Chunk; GROUP]>()
-            + self.groups.capacity() * size_of::<usize>()
+        self.groups.len() * size_of::<[Chunk; GROUP]>() + self.groups.len() * size_of::<usize>()
     }
 }

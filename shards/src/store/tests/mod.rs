@@ -3,7 +3,7 @@
 //! compares stores that applied the same log; `snapshots` takes and restores them in pieces;
 //! `collected` is about hashes, lists and sets, `scans` goes through all keys, `stages` is about
 //! values in parts, `streams` about entries and groups, `touches` about reads that count as uses,
-//! `transactions` about commands that belong together, `warm` about memory that is fetched ahead.
+//! `transactions` about commands that belong together, `warm` about keys looked up ahead.
 
 mod collected;
 mod limits;
