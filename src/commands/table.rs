@@ -840,7 +840,26 @@ const fn hash(name: &[u8]) -> usize {
 }
 
 /// The command called `name`, in any case.
+#[inline]
 pub fn find(name: &[u8]) -> Option<&'static CommandSpec> {
+    // Most requests to a cache are one of these.
+    match name {
+        b"GET" | b"get" => Some(const { named("get") }),
+        b"SET" | b"set" => Some(const { named("set") }),
+        _ => search(name),
+    }
+}
+
+/// For the compiler, which stops at a name that no command has.
+const fn named(name: &str) -> &'static CommandSpec {
+    let mut position = 0;
+    while !COMMANDS[position].name.eq_ignore_ascii_case(name) {
+        position += 1;
+    }
+    &COMMANDS[position]
+}
+
+fn search(name: &[u8]) -> Option<&'static CommandSpec> {
     if name.len() > NAME_BYTES_MAX {
         return None;
     }

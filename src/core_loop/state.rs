@@ -22,7 +22,7 @@ use super::seats::Seats;
 use super::shares::Shares;
 use super::table::{ConnectionId, Table};
 use super::turn::KEPT_BYTES_MAX;
-use crate::cluster_map::ClusterMap;
+use crate::cluster_map::{ClusterMap, Ownership};
 use crate::commands::scripts::rounds::{Finished, ROUNDS, Rounds};
 use crate::control::messages::{CoreCounters, CoreReport};
 use crate::durations::Durations;
@@ -485,6 +485,10 @@ impl State {
         let leaders = self.engine.leaders();
         let (mut siblings, mut nodes) = (0, 0);
         for request in self.batch.requests() {
+            // To ask the placement takes two divisions.
+            if self.cluster.ownership(request.shard) == Ownership::Here {
+                continue;
+            }
             let leader = leaders.get(usize::from(request.shard.0)).and_then(|view| view.leader);
             match leader {
                 Some(node) if node != self.here.node => nodes += 1,

@@ -146,6 +146,11 @@ impl Stash {
     fn add(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> Span {
         let start = self.bytes.len();
         write(&mut self.bytes);
+        self.keep_from(start)
+    }
+
+    /// Counts in what was appended from `start` on.
+    fn keep_from(&mut self, start: usize) -> Span {
         let length = self.bytes.len() - start;
         self.live += length;
         Span { start: start as u32, length: length as u32 }
@@ -533,27 +538,23 @@ impl ReplyQueue {
         value: Option<&[u8]>,
         buffers: &mut BufferPool,
     ) {
-        let Some(place) = self.slots.get_mut(offset) else { return };
-        // In this order, since to read what was just written in part takes long.
-        let slot = *place;
-        place.waiting = 0;
-        let owed = if slot.question_weight > 0 { self.buffered_bytes() } else { 0 };
-        let held = self.held.get(slot.held);
-        let render = |out: &mut Vec<u8>| {
-            let start = out.len();
-            slot.context.render(reply, value, held, out);
-            // How long an answer about a collection is, is known only now.
-            if slot.question_weight > 0 && owed + out.len() - start > OWED_BYTES_MAX {
-                out.truncate(start);
-                slot.context.render_too_much(out);
-            }
+        let is_question = self.slots.get(offset).is_some_and(|slot| slot.question_weight > 0);
+        let owed = if is_question { self.buffered_bytes() } else { 0 };
+        let Some(slot) = self.slots.get_mut(offset) else { return };
+        let out = match offset {
+            0 => self.output.end(buffers, value.map_or(0, <[u8]>::len)),
+            _ => &mut self.stash.bytes,
         };
-        if offset == 0 {
-            let length = value.map_or(0, <[u8]>::len);
-            render(self.output.end(buffers, length));
-        } else {
-            let encoded = self.stash.add(render);
-            self.slots[offset].encoded = encoded;
+        let start = out.len();
+        slot.context.render(reply, value, self.held.get(slot.held), out);
+        // How long an answer about a collection is, is known only now.
+        if is_question && owed + out.len() - start > OWED_BYTES_MAX {
+            out.truncate(start);
+            slot.context.render_too_much(out);
+        }
+        slot.waiting = 0;
+        if offset > 0 {
+            slot.encoded = self.stash.keep_from(start);
         }
     }
 
@@ -678,20 +679,21 @@ impl ReplyQueue {
         while let Some(slot) = self.slots.front()
             && slot.waiting == 0
         {
-            let slot = *slot;
+            // Field by field: to read all of what was just written in part takes long.
+            let &Slot { encoded, held, since_us, is_write, .. } = slot;
+            if slot.aggregate != Aggregate::Single {
+                let slot = *slot;
+                self.emit_parts(&slot, buffers);
+            } else if encoded.length > 0 {
+                let output = self.output.end(buffers, encoded.length as usize);
+                output.extend_from_slice(self.stash.get(encoded));
+                self.stash.release(encoded);
+            }
             self.slots.pop_front();
             self.head = self.head.wrapping_add(1);
-            if slot.aggregate != Aggregate::Single {
-                self.emit_parts(&slot, buffers);
-            } else if slot.encoded.length > 0 {
-                let length = slot.encoded.length as usize;
-                let output = self.output.end(buffers, length);
-                output.extend_from_slice(self.stash.get(slot.encoded));
-                self.stash.release(slot.encoded);
-            }
-            self.held.release(slot.held);
-            if slot.since_us != 0 {
-                self.share.note_request(slot.since_us, slot.is_write);
+            self.held.release(held);
+            if since_us != 0 {
+                self.share.note_request(since_us, is_write);
             }
         }
         if self.stash.is_sparse() || self.held.is_sparse() {

@@ -16,6 +16,7 @@ pub fn simple(out: &mut Vec<u8>, text: &str) {
 }
 
 /// `+OK`.
+#[inline]
 pub fn ok(out: &mut Vec<u8>) {
     out.extend_from_slice(b"+OK\r\n");
 }
@@ -169,10 +170,21 @@ pub fn decimal_unsigned(out: &mut Vec<u8>, mut number: u64) {
     out.extend_from_slice(&digits[start..]);
 }
 
+/// Short lengths go out in one piece of known size. Digits that are written singly and then copied
+/// make the processor wait for each.
+#[inline]
 fn header(out: &mut Vec<u8>, kind: u8, length: usize) {
-    out.push(kind);
-    decimal_unsigned(out, length as u64);
-    out.extend_from_slice(b"\r\n");
+    let digit = |unit: u16| b'0' + (length as u16 / unit % 10) as u8;
+    match length {
+        0..10 => out.extend_from_slice(&[kind, digit(1), b'\r', b'\n']),
+        10..100 => out.extend_from_slice(&[kind, digit(10), digit(1), b'\r', b'\n']),
+        100..1_000 => out.extend_from_slice(&[kind, digit(100), digit(10), digit(1), b'\r', b'\n']),
+        _ => {
+            out.push(kind);
+            decimal_unsigned(out, length as u64);
+            out.extend_from_slice(b"\r\n");
+        }
+    }
 }
 
 /// A request as clients send it: an array of bulk strings.
@@ -199,6 +211,13 @@ mod tests {
             assert_eq!(written(|out| integer(out, number)), format!(":{number}\r\n"));
         }
         assert_eq!(written(|out| decimal_unsigned(out, u64::MAX)), u64::MAX.to_string());
+    }
+
+    #[test]
+    fn lengths_are_written_in_full() {
+        for length in (0..1_100).chain([1 << 16, 1 << 24]) {
+            assert_eq!(written(|out| bulk_start(out, length)), format!("${length}\r\n"));
+        }
     }
 
     #[test]

@@ -10,8 +10,8 @@
 //! [`ProtocolError`] with Redis' wording; after it the input has no meaning and the connection must
 //! be closed.
 //!
-//! The hot path, per argument: `header` and `content`. What must not be added there: an allocation,
-//! a search where a number of one or two digits stands.
+//! The hot path, per argument: `whole`, and `header` and `content` for what that leaves. What must
+//! not be added there: an allocation, a search where a number of up to three digits stands.
 //!
 //! Stricter than Redis: lines must end in CR LF, and so must bulk strings; only inline commands may
 //! end in a bare LF.
@@ -192,7 +192,45 @@ impl RequestParser {
     /// Looks for a request at the start of `input`, which must begin where the bytes consumed so
     /// far ended, and hold what it held at the last call. `argument_bytes_max` is the longest
     /// argument that is kept.
+    #[inline]
     pub fn parse(
+        &mut self,
+        input: &[u8],
+        argument_bytes_max: usize,
+    ) -> Result<Parsed, ProtocolError> {
+        match self.whole(input, argument_bytes_max) {
+            Some(consumed) => Ok(Parsed::Request { consumed }),
+            None => self.parse_in_steps(input, argument_bytes_max),
+        }
+    }
+
+    /// The length of a request of a few arguments that is all there, sound and within the limits.
+    /// With anything else the parser stays where it was.
+    #[inline]
+    fn whole(&mut self, input: &[u8], argument_bytes_max: usize) -> Option<usize> {
+        let &[b'*', count @ b'1'..=b'9', b'\r', b'\n', ref arguments @ ..] = input else {
+            return None;
+        };
+        if self.is_within_request() {
+            return None;
+        }
+        self.forget_arguments();
+        let mut rest = arguments;
+        for _ in b'0'..count {
+            let line = rest.strip_prefix(b"$")?;
+            let NumberLine::Number { number, bytes } = number_line(line) else { return None };
+            let length =
+                usize::try_from(number).ok().filter(|&length| length <= argument_bytes_max)?;
+            let content = line.get(bytes..)?;
+            rest = content.get(length..)?.strip_prefix(b"\r\n")?;
+            let start = input.len() - content.len();
+            self.spans.push(Span { start: start as u32, length: length as u32 });
+        }
+        Some(input.len() - rest.len()).filter(|&consumed| consumed <= REQUEST_BYTES_MAX)
+    }
+
+    /// Goes on from where the parser is, and keeps its place where the input ends.
+    fn parse_in_steps(
         &mut self,
         input: &[u8],
         argument_bytes_max: usize,
@@ -229,17 +267,21 @@ impl RequestParser {
         !matches!(self.state, State::Start)
     }
 
-    fn start(&mut self, input: &[u8]) -> Result<Option<Parsed>, ProtocolError> {
-        self.position = 0;
+    #[inline]
+    fn forget_arguments(&mut self) {
         self.spans.clear();
-        self.unquoted.clear();
-        self.too_large = None;
         if self.spans.capacity() > SPANS_KEPT {
             self.spans = Vec::with_capacity(SPANS_KEPT);
         }
         if self.unquoted.capacity() > 0 {
             self.unquoted = Vec::new();
         }
+    }
+
+    fn start(&mut self, input: &[u8]) -> Result<Option<Parsed>, ProtocolError> {
+        self.position = 0;
+        self.too_large = None;
+        self.forget_arguments();
         match input.first() {
             None => Ok(Some(Parsed::Incomplete { needed: 1 })),
             Some(b'*') => self.multibulk(input),
@@ -457,7 +499,7 @@ enum NumberLine {
 /// Reads the number on the line that `text` starts with.
 #[inline]
 fn number_line(text: &[u8]) -> NumberLine {
-    // Nearly every number has one or two digits, and its line is there.
+    // Nearly every number has up to three digits, and its line is there.
     let digit = |byte: u8| i64::from(byte - b'0');
     match *text {
         [ones @ b'0'..=b'9', b'\r', b'\n', ..] => {
@@ -465,6 +507,10 @@ fn number_line(text: &[u8]) -> NumberLine {
         }
         [tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..] => {
             NumberLine::Number { number: 10 * digit(tens) + digit(ones), bytes: 4 }
+        }
+        [hundreds @ b'1'..=b'9', tens @ b'0'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..] => {
+            let number = 100 * digit(hundreds) + 10 * digit(tens) + digit(ones);
+            NumberLine::Number { number, bytes: 5 }
         }
         _ => any_number_line(text),
     }
@@ -581,7 +627,7 @@ mod tests {
         };
         for first in 0..=u8::MAX {
             for second in 0..=u8::MAX {
-                for rest in [&b"\r\n"[..], b"\n", b"\r", b"", b"0\r\n"] {
+                for rest in [&b"\r\n"[..], b"\n", b"\r", b"", b"0\r\n", b"7\r\n", b":\r\n"] {
                     let text = [&[first, second], rest].concat();
                     assert!(same(&text) && same(&text[1..]), "{text:?}");
                 }
@@ -701,9 +747,7 @@ mod tests {
         let value = vec![b'v'; 16 << 20];
         let stream = [
             request(&[b"MSET", b"a", &value, b"b", &value, b"c", &value, b"d", &value]),
-            request(&[
-                b"MSET", b"a", &value, b"b", &value, b"c", &value, b"d", &value, b"e", &value,
-            ]),
+            request(&[b"RPUSH", b"a", &value, &value, &value, &value, &value]),
             request(&[b"PING"]),
         ]
         .concat();
@@ -726,6 +770,16 @@ mod tests {
                 Parsed::Request { .. }
             ]
         ));
+    }
+
+    #[test]
+    fn a_request_that_looks_whole_within_one_that_is_skipped_is_not_carried_out() {
+        let hidden = request(&[b"FLUSHALL"]).repeat(LIMIT / 10);
+        let stream = request(&[b"SET", b"k", &hidden]);
+        for end in 0..stream.len() {
+            let outcome = run(&stream, [end]);
+            assert_eq!((outcome.requests.len(), outcome.too_large.len()), (0, 1), "split at {end}");
+        }
     }
 
     #[test]

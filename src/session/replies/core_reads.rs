@@ -42,6 +42,8 @@ pub struct CoreReads {
     waiting: RefCell<VecDeque<(u32, Nanos)>>,
     /// When the core last looked at the clock.
     now: Cell<Nanos>,
+    /// The same as requests note it, each twice.
+    now_us: Cell<u32>,
     /// How long requests that read took, and others.
     request_times: RefCell<[Durations; 2]>,
 }
@@ -102,7 +104,7 @@ impl Share {
     /// and are never zero.
     #[inline]
     pub fn now_us(&self) -> u32 {
-        ((self.core.now.get().0 / 1_000) as u32).max(1)
+        self.core.now_us.get().max(1)
     }
 
     /// Notes that a request is answered which came at `since_us`.
@@ -161,6 +163,7 @@ impl CoreReads {
     /// The core has looked at the clock.
     pub fn set_now(&self, now: Nanos) {
         self.now.set(now);
+        self.now_us.set((now.0 / 1_000) as u32);
     }
 
     /// How long clients' reads took since the core began, and everything else that they asked for.
