@@ -433,7 +433,7 @@ impl<W: Wire> Worker<W> {
             if self.is_finished(now_ns) {
                 return Ok(());
             }
-            self.exchange(self.time_to_wait(now_ns))?;
+            self.exchange(self.time_to_wait())?;
         }
     }
 
@@ -453,10 +453,11 @@ impl<W: Wire> Worker<W> {
         self.options.stop.as_ref().is_some_and(|stop| stop.load(Ordering::Relaxed))
     }
 
-    /// How long to sleep if no socket has anything.
-    fn time_to_wait(&self, now_ns: u64) -> Duration {
+    /// How long to sleep if no socket has anything. The clock is read anew: what sending has taken
+    /// would be slept as well, and the next request would leave as much too late.
+    fn time_to_wait(&self) -> Duration {
         let next_ns = self.next_start().unwrap_or(u64::MAX).min(self.next_check_ns);
-        Duration::from_nanos(next_ns.saturating_sub(now_ns))
+        Duration::from_nanos(next_ns.saturating_sub(self.clock.now_ns()))
     }
 
     fn open(&mut self, index: usize, give_up_at_ns: u64) -> std::io::Result<()> {
