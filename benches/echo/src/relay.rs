@@ -1,11 +1,11 @@
 //! A member of a cluster that has neither store nor Raft, and makes the trips of a replicated
 //! write: it sends each SET to the other members, and answers when one of them has said that it has
 //! come. What its clients wait longer than those of a single server is what those trips cost a
-//! plain program. It is no lower bound: it does not ask the kernel for short slices, for one.
+//! plain program. It is no lower bound: it could send to one member only, for one.
 //!
 //! It batches as Coracle does: a turn takes all that has come, sends one frame to each member and
-//! then the answers, and lets others on its CPU go first. It has no executor, and one connection
-//! between two members serves both directions.
+//! then the answers, and lets others on its CPU go first. Like a core it has short time slices. It
+//! has no executor, and one connection between two members serves both directions.
 //!
 //! It is for measurements with short requests: a send waits for room, so that nothing queues here,
 //! and a connection that has none within [`SEND_DEADLINE`] is closed.
@@ -29,6 +29,8 @@ const BUFFER_BYTES: usize = 256 << 10;
 const EVENTS_MAX: usize = 256;
 /// How long a send may wait for room.
 const SEND_DEADLINE: Duration = Duration::from_secs(5);
+/// The time slice that a core of Coracle asks for.
+const SLICE: Duration = Duration::from_micros(100);
 /// What a member begins its connection with, and no request does.
 const GREETING: u8 = 0;
 /// What the listener is registered as; connections are by their places.
@@ -91,6 +93,7 @@ struct Relay {
 
 fn main() -> io::Result<()> {
     let options = Options::parse();
+    ask_for_short_slices();
     let listener = TcpListener::bind(options.addr)?;
     let set = epoll::create(CreateFlags::CLOEXEC)?;
     epoll::add(&set, &listener, EventData::new_u64(LISTENER), EventFlags::IN)?;
@@ -115,6 +118,17 @@ fn main() -> io::Result<()> {
         relay.send_frames();
         relay.send_answers();
         std::thread::yield_now();
+    }
+}
+
+/// With the usual ones a member that has yielded waits for milliseconds, which then are the p99.
+fn ask_for_short_slices() {
+    // SAFETY: the structure is plain numbers, and zeroes stand for the usual policy and priority.
+    let mut wish: libc::sched_attr = unsafe { std::mem::zeroed() };
+    (wish.size, wish.sched_runtime) = (size_of_val(&wish) as u32, SLICE.as_nanos() as u64);
+    // SAFETY: the kernel reads as much of the structure as its first field says, which is all.
+    if unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const wish, 0) } != 0 {
+        eprintln!("runs without short slices: {}", io::Error::last_os_error());
     }
 }
 
