@@ -62,3 +62,12 @@ fn a_follower_that_is_read_from_puts_nothing_off() {
     assert_eq!(backlog(&stage, FOLLOWER), 0, "the next such read gets them");
     assert_eq!((0..200).map(|_| write(&mut stage)).max(), Some(0));
 }
+
+#[test]
+fn a_follower_on_which_a_key_is_watched_puts_nothing_off() {
+    let mut stage = with_backlog();
+    stage.world.mail(at(FOLLOWER), None, Mail::Watch(SHARD, b"other"));
+    stage.pass(2 * MILLI).expect("no violation");
+    assert_eq!(backlog(&stage, FOLLOWER), 0, "what the client waits for may be among them");
+    assert_eq!((0..200).map(|_| write(&mut stage)).max(), Some(0));
+}

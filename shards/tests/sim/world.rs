@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use shards::contract::{AdminCommand, DiskError, DiskOperation, Input, Lane, Now, Outputs};
 use shards::engine::Core;
-use shards::ids::{Address, CoreIndex, Millis, Nanos, NodeId};
+use shards::ids::{Address, CoreIndex, Millis, Nanos, NodeId, ShardId};
 use shards::placement::Placement;
 use shards::reply::Class;
 use shards::request::RequestBatch;
@@ -49,6 +49,8 @@ pub enum Mail {
     Requests(RequestBatch),
     /// An operator's wish.
     Admin(AdminCommand),
+    /// A client begins to wait for a key.
+    Watch(ShardId, &'static [u8]),
 }
 
 /// What happens next.
@@ -410,6 +412,7 @@ impl World {
                 Mail::Disk(id, result) => Input::Disk { id: *id, result: result.clone() },
                 Mail::Requests(batch) => Input::Requests(batch),
                 Mail::Admin(command) => Input::Admin(*command),
+                Mail::Watch(shard, key) => Input::Watch { shard: *shard, key, is_on: true },
             };
             core.step(clocks, input, outputs);
             if let Mail::Frame(_, bytes) = mail {
