@@ -446,3 +446,17 @@ fn a_record_longer_than_a_segment_gets_one_of_its_own() {
     let recovered = files.read().expect("a sound log");
     assert_eq!(recovered.replicas[&ShardId(0)].entries, [long]);
 }
+
+#[test]
+fn a_new_operation_code_comes_with_a_new_format_of_the_log() {
+    let is_known = |code: &u8| {
+        let header = [*code, 0, 0, 0, 0, 0, 0, 0];
+        let unknown = crate::command::DecodeError::UnknownOperation(*code);
+        crate::command::Command::check(&header) != Err(unknown)
+    };
+    assert_eq!(
+        ((0..=u8::MAX).filter(is_known).count(), super::FORMAT_VERSION),
+        (26, 4),
+        "an older program takes an unknown code in a log of its own format for damage"
+    );
+}
