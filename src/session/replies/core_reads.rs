@@ -42,7 +42,7 @@ pub struct CoreReads {
     waiting: RefCell<VecDeque<(u32, Nanos)>>,
     /// When the core last looked at the clock.
     now: Cell<Nanos>,
-    /// The same as requests note it, each twice.
+    /// The same in microseconds, which spares each request two divisions.
     now_us: Cell<u32>,
     /// How long requests that read took, and others.
     request_times: RefCell<[Durations; 2]>,

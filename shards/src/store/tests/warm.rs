@@ -118,3 +118,21 @@ fn a_key_that_is_due_and_still_there_is_absent_to_a_write_of_the_same_shape() {
     bench.store.begin_entry_removing(Opening::at(Millis(10)), 0);
     assert_eq!((bench.apply("key", set).number, bench.store.expired()), (0, 1));
 }
+
+#[test]
+fn a_void_lookup_does_not_hold_again_after_the_table_has_grown_or_was_flushed() {
+    let mut bench = Bench::new(1 << 20);
+    let hash = bench.store.hash(b"key");
+    let mut counts = Vec::new();
+    for number in 1..=10_000 {
+        match number % 5_000 {
+            0 => bench.apply_unchecked("", Operation::Flush),
+            _ => bench.apply_unchecked(&number.to_string(), set(b"", 0)),
+        };
+        counts.push(bench.store.table.changes(hash));
+    }
+    counts.dedup();
+    for (place, count) in counts.iter().enumerate() {
+        assert!(!counts[..place].contains(count), "{count:?} has come again");
+    }
+}
