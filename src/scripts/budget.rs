@@ -1,59 +1,37 @@
 //! How long a script may take.
 //!
-//! Nobody else on the core is heard meanwhile. What counts is the time in which the thread ran:
-//! where processors are shared or rationed, a script may be kept waiting for long by others. Lua
-//! asks after every few instructions whether time is up. It cannot ask within a function of its
-//! library, and most of those take as long as what they are given, which the limit of memory
-//! bounds. But a pattern can take longer than anybody lives: each repetition tries all lengths, for
-//! each length of those before it. So how long it takes at worst is estimated beforehand.
+//! Nobody else on the core is heard meanwhile. Lua asks after every few instructions whether its
+//! [time](super::time_limits) is up. It cannot ask within a function of its library, and most of
+//! those take as long as what they are given, which the limit of memory bounds. But a pattern can
+//! take longer than anybody lives: each repetition tries all lengths, for each length of those
+//! before it. So how long it takes at worst is estimated beforehand.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use mlua::{HookTriggers, Lua, VmState};
-use rustix::time::{ClockId, clock_gettime};
 
-/// How long a script may run, in processor time.
-const TIME_MAX: Duration = Duration::from_millis(50);
+use super::time_limits::ProcessorDeadline;
+
 /// After how many instructions of Lua the clock is looked at. One of them may copy megabytes.
 const INSTRUCTIONS_PER_LOOK: u32 = 16;
 /// Steps that the patterns of a run may take at worst: a tenth of a second.
 const PATTERN_STEPS_MAX: u64 = 50_000_000;
 
 /// What a run has left. The runs of a core share one, which each begins anew.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Budget {
     pattern_steps: Rc<Cell<u64>>,
-    /// The processor time of the thread when the run began.
-    began: Rc<Cell<Duration>>,
-    /// Before this its time cannot be over. That clock is cheap to look at.
-    lasts_until: Rc<Cell<Instant>>,
-}
-
-impl Default for Budget {
-    fn default() -> Self {
-        Budget {
-            pattern_steps: Rc::default(),
-            began: Rc::default(),
-            lasts_until: Rc::new(Cell::new(Instant::now())),
-        }
-    }
-}
-
-/// Time in which this thread ran.
-fn processor_time() -> Duration {
-    let time = clock_gettime(ClockId::ThreadCPUTime);
-    Duration::try_from(time).unwrap_or_default()
+    deadline: Rc<RefCell<Option<ProcessorDeadline>>>,
 }
 
 impl Budget {
     /// Begins a run, which ends with an error when its time is over. Whoever catches that in Lua is
     /// ended at the next instruction.
-    pub fn begin(&self, lua: &Lua) -> mlua::Result<()> {
+    pub fn begin(&self, lua: &Lua, time: Duration) -> mlua::Result<()> {
         self.pattern_steps.set(0);
-        self.began.set(processor_time());
-        self.lasts_until.set(Instant::now() + TIME_MAX);
+        self.deadline.replace(Some(ProcessorDeadline::after(time)));
         let budget = self.clone();
         let is_over = || mlua::Error::runtime("ERR the script takes too long and was ended");
         let triggers = |count| HookTriggers::new().every_nth_instruction(count);
@@ -68,13 +46,7 @@ impl Budget {
 
     /// Whether the run has taken as long as it may.
     pub fn is_over(&self) -> bool {
-        let now = Instant::now();
-        if now <= self.lasts_until.get() {
-            return false;
-        }
-        let left = TIME_MAX.saturating_sub(processor_time().saturating_sub(self.began.get()));
-        self.lasts_until.set(now + left);
-        left.is_zero()
+        self.deadline.borrow_mut().as_mut().is_some_and(ProcessorDeadline::has_passed)
     }
 
     /// Charges for a search of `pattern`, which may be plain text, in one of so many bytes.

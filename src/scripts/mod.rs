@@ -12,6 +12,7 @@
 
 mod budget;
 pub mod library;
+pub mod time_limits;
 mod values;
 
 use std::collections::HashMap;
@@ -23,6 +24,7 @@ use proto::resp::{Version, encode};
 
 use budget::Budget;
 use library::{Digest, digest_of};
+use time_limits::TimeLimits;
 use values::{Writer, error_table, to_lua};
 
 /// Memory that the scripts of a core may have, in bytes.
@@ -38,7 +40,11 @@ const COMPILED_BYTES_MAX: usize = 2 << 20;
 
 /// The scripts of one core. The machine begins with the first of them.
 #[derive(Debug, Default)]
-pub struct Scripts(Option<Machine>);
+pub struct Scripts {
+    /// How long they may run.
+    pub time_limits: TimeLimits,
+    machine: Option<Machine>,
+}
 
 #[derive(Debug)]
 struct Machine {
@@ -85,6 +91,7 @@ impl Scripts {
         mut call: impl FnMut(&[u8]) -> Vec<u8>,
     ) -> Result<Vec<u8>, String> {
         let function = self.function(digest, text)?;
+        let time = self.time_limits.script;
         let machine = self.machine()?;
         let lua = &machine.lua;
         let reply = lua.scope(|scope| {
@@ -99,7 +106,7 @@ impl Scripts {
             let arguments = strings(lua, given.arguments)?;
             let world: Table = machine.make_world.call((invoke, keys, arguments))?;
             function.set_environment(world)?;
-            machine.budget.begin(lua)?;
+            machine.budget.begin(lua, time)?;
             let outcome = machine.guard.call::<(bool, Value)>(function);
             lua.remove_hook();
             let (has_ended, value) = outcome?;
@@ -118,14 +125,14 @@ impl Scripts {
 
     /// Sees to it that the next script has memory, whatever this one has left.
     fn tidy_up(&mut self) {
-        let Some(Machine { lua, .. }) = &self.0 else { return };
+        let Some(Machine { lua, .. }) = &self.machine else { return };
         if lua.used_memory() <= MEMORY_BYTES_KEPT {
             return;
         }
         // The first time may only end what had begun.
         let is_collected = lua.gc_collect().and_then(|()| lua.gc_collect()).is_ok();
         if !is_collected || lua.used_memory() > 2 * MEMORY_BYTES_KEPT {
-            self.0 = None;
+            self.machine = None;
         }
     }
 
@@ -149,11 +156,11 @@ impl Scripts {
     }
 
     fn machine(&mut self) -> Result<&mut Machine, String> {
-        if self.0.is_none() {
+        if self.machine.is_none() {
             let machine = Machine::new().map_err(|error| format!("ERR no Lua: {error}"))?;
-            self.0 = Some(machine);
+            self.machine = Some(machine);
         }
-        self.0.as_mut().ok_or_else(|| "ERR no Lua".to_owned())
+        self.machine.as_mut().ok_or_else(|| "ERR no Lua".to_owned())
     }
 }
 

@@ -2,6 +2,10 @@
 
 use super::*;
 
+fn unhurried() -> Scripts {
+    Scripts { time_limits: TimeLimits::AMPLE, ..Scripts::default() }
+}
+
 /// Runs a script whose commands answer with the request's first argument, as it is in RESP.
 fn run(scripts: &mut Scripts, text: &str) -> Result<String, String> {
     let call = |request: &[u8]| {
@@ -17,7 +21,7 @@ fn run(scripts: &mut Scripts, text: &str) -> Result<String, String> {
 
 #[test]
 fn values_change_between_lua_and_resp_as_in_redis() {
-    let mut scripts = Scripts::default();
+    let mut scripts = unhurried();
     for (text, reply) in [
         ("return string.rep('', 2147483647)", "$0  "),
         ("return 3.99", ":3 "),
@@ -54,7 +58,7 @@ fn values_change_between_lua_and_resp_as_in_redis() {
 
 #[test]
 fn a_script_may_return_any_number_of_strings() {
-    let mut scripts = Scripts::default();
+    let mut scripts = unhurried();
     let all = "local all = {} for i = 1, 20000 do all[i] = 'x' .. i end ";
     let reply = run(&mut scripts, &format!("{all} return all")).expect("a reply");
     assert!(reply.starts_with("*20000 $2 x1 ") && reply.ends_with(" $6 x20000 "));
@@ -64,7 +68,7 @@ fn a_script_may_return_any_number_of_strings() {
 
 #[test]
 fn a_script_that_fails_says_why_in_one_line_with_a_code() {
-    let mut scripts = Scripts::default();
+    let mut scripts = unhurried();
     for (text, part) in [
         ("return (", "ERR Error compiling script (new function): "),
         ("return redis.call('x', '-BAD it is\\r\\n')", "BAD it is script: "),
@@ -81,10 +85,6 @@ fn a_script_that_fails_says_why_in_one_line_with_a_code() {
         ),
         ("local t = {} t[1] = t return cjson.encode(t)", "ERR the script returns too much"),
         ("local t = {} for i = 1, 30 do t = {t, t} end return cjson.encode(t)", "too much"),
-        ("while true do end", "ERR the script takes too long"),
-        ("while true do pcall(function() while true do end end) end", "takes too long"),
-        ("while true do redis.pcall('x', ':1\\r\\n') end", "takes too long"),
-        ("while true do local s = ('x'):rep(1e6) end", "takes too long"),
         (
             "return (('a'):rep(40)):find(('a-'):rep(28) .. 'b')",
             "ERR this pattern may take too long",
@@ -101,8 +101,27 @@ fn a_script_that_fails_says_why_in_one_line_with_a_code() {
 }
 
 #[test]
-fn nothing_is_left_behind_for_the_next_script() {
+fn a_script_that_never_ends_is_ended_and_the_next_one_runs() {
     let mut scripts = Scripts::default();
+    for text in [
+        "while true do end",
+        "while true do pcall(function() while true do end end) end",
+        "while true do redis.pcall('x', ':1\\r\\n') end",
+        "while true do local s = ('x'):rep(1e6) end",
+    ] {
+        scripts.time_limits = TimeLimits::default();
+        let error = run(&mut scripts, text).expect_err(text);
+        assert!(error.starts_with("ERR the script takes too long"), "{text}: {error}");
+        assert!(!error.contains(['\r', '\n']), "{error}");
+        scripts.time_limits = TimeLimits::AMPLE;
+        let next = run(&mut scripts, "for i = 1, 100 do end return 1");
+        assert_eq!(next.as_deref(), Ok(":1 "), "after {text}");
+    }
+}
+
+#[test]
+fn nothing_is_left_behind_for_the_next_script() {
+    let mut scripts = unhurried();
     for text in [
         "KEYS[1] = 'other' KEYS = nil redis.call = nil",
         "getmetatable('').__index.upper = nil",
@@ -126,11 +145,10 @@ fn nothing_is_left_behind_for_the_next_script() {
 
 #[test]
 fn a_script_that_takes_much_memory_leaves_enough_for_the_others() {
-    let mut scripts = Scripts::default();
+    let mut scripts = unhurried();
     let much = "local t = {} for i = 1, 20 do t[i] = ('x'):rep(1e6) .. i end return #t";
     for round in 0..5 {
-        // It may also be too slow for a busy machine.
-        drop(run(&mut scripts, much));
+        assert_eq!(run(&mut scripts, much).as_deref(), Ok(":20 "), "round {round}");
         // Each leaves garbage, and the longer ones are kept compiled for a while.
         for number in 0..3_000 {
             let text = format!("return #(ARGV[1] .. ('{number}'):rep(1000))");
@@ -145,7 +163,7 @@ fn a_script_that_takes_much_memory_leaves_enough_for_the_others() {
 
 #[test]
 fn more_scripts_than_a_core_keeps_compiled_still_run() {
-    let mut scripts = Scripts::default();
+    let mut scripts = unhurried();
     for number in 0..COMPILED_MAX + 10 {
         let reply = run(&mut scripts, &format!("return {number}"));
         assert_eq!(reply, Ok(format!(":{number} ")));

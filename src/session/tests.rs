@@ -23,6 +23,7 @@ use crate::commands::scripts::rounds::{ROUNDS, Rounds};
 use crate::passwords::Passwords;
 use crate::pubsub::PubSub;
 use crate::pubsub::duties::{Duty, Step};
+use crate::scripts::time_limits::TimeLimits;
 use crate::session::clients::ClientDirectory;
 use crate::session::context::{NodeTotals, SessionCounters};
 use crate::session::{
@@ -90,6 +91,8 @@ impl Rig {
         let mut clients = ClientDirectory::new(CoreIndex(0), 2);
         let peer = SocketAddr::from(([127, 0, 0, 9], 50_000));
         let local = SocketAddr::from(([127, 0, 0, 1], 7_400));
+        let mut scripts = Rounds::default();
+        scripts.lua.time_limits = TimeLimits::AMPLE;
         Rig {
             session: Session::new(7, port, peer, local, now, &mut clients, core_reads),
             engine: FakeEngine::default(),
@@ -98,7 +101,7 @@ impl Rig {
             clients,
             buffers: BufferPool::default(),
             counters: SessionCounters::default(),
-            scripts: Rounds::default(),
+            scripts,
             pubsub: PubSub::default(),
             waiting: Waiting::default(),
             requests: RequestBatch::default(),

@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use proto::notes::Call;
 use proto::resp::Version;
@@ -43,8 +43,6 @@ const ROUND_SCRIPTS_MAX: usize = 256;
 /// Different keys of a round. One script may have as many; with the others there is room for what
 /// they write.
 const ROUND_KEYS_MAX: usize = TRANSACTION_COMMANDS_MAX / 2;
-/// How long the scripts of a round may run before the rest waits for the next one.
-const ROUND_TIME_MAX: Duration = Duration::from_millis(2);
 /// Bytes that the values of a round may have together.
 const FOUND_BYTES_MAX: usize = VALUE_BYTES_MAX;
 
@@ -435,7 +433,7 @@ impl Line {
         let began = Instant::now();
         let mut played = Vec::new();
         for (place, job) in self.jobs.iter().enumerate() {
-            if place > 0 && began.elapsed() > ROUND_TIME_MAX {
+            if place > 0 && began.elapsed() > lua.time_limits.round {
                 break;
             }
             let from = stage.mark();

@@ -4,8 +4,6 @@
 //! that write are noted, for the shard to carry out. A script that fails is taken back: the copy is
 //! made anew, with what the scripts before it did.
 
-use std::time::{Duration, Instant};
-
 use proto::notes::Call;
 use proto::resp::request::{Parsed, RequestParser};
 use proto::resp::{Version as Resp, encode};
@@ -23,11 +21,9 @@ use crate::commands::errors;
 use crate::commands::table::{self, NO_SCRIPT, WRITE};
 use crate::commands::transactions::{may_run_aside, runs_as_script};
 use crate::pubsub::bytes_of;
+use crate::scripts::time_limits::ProcessorDeadline;
 use crate::scripts::{Given, Scripts};
 use crate::session::context::SessionContext;
-
-/// How long a transaction with scripts may take. Others on this core wait meanwhile.
-const TRANSACTION_TIME_MAX: Duration = Duration::from_millis(50);
 
 /// A key and what it holds.
 #[derive(Debug)]
@@ -314,7 +310,7 @@ impl<'f> Stage<'f> {
         inner: &mut Aside,
         context: &mut SessionContext<'_>,
     ) -> Result<Vec<u8>, Failure> {
-        let began = Instant::now();
+        let mut deadline = ProcessorDeadline::after(scripts.time_limits.script);
         let (mut replies, mut rest) = (Vec::new(), &job.request[..]);
         encode::array(&mut replies, count);
         let mut parser = RequestParser::default();
@@ -323,7 +319,7 @@ impl<'f> Stage<'f> {
             if self.is_full(request) {
                 return Err(Failure::TooLarge);
             }
-            if began.elapsed() > TRANSACTION_TIME_MAX {
+            if deadline.has_passed() {
                 return Err(Failure::Error("ERR the transaction takes too long".to_owned()));
             }
             replies.extend(self.call(request, context));

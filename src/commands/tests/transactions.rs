@@ -260,6 +260,14 @@ fn scripts_and_what_runs_as_one_have_their_place_in_a_transaction() {
 }
 
 #[test]
+fn a_transaction_with_a_script_that_has_run_out_of_time_has_done_nothing() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.scripts.lua.time_limits.script = std::time::Duration::ZERO;
+    let output = text(&rig.exchange(b"MULTI\r\nINCR k\r\nEVAL return 1 k\r\nEXEC\r\nGET k\r\n"));
+    assert!(output.ends_with("-ERR the transaction takes too long\r\n$-1\r\n"), "{output}");
+}
+
+#[test]
 fn a_transaction_with_a_script_is_carried_out_as_a_whole_or_not_at_all() {
     let cross_slot = "-CROSSSLOT_Keys_in_request_don't_hash_to_the_same_slot";
     let mut rig = Rig::new(PortKind::AnyCore);
