@@ -262,8 +262,11 @@ fn scripts_and_what_runs_as_one_have_their_place_in_a_transaction() {
 #[test]
 fn a_transaction_with_a_script_that_has_run_out_of_time_has_done_nothing() {
     let mut rig = Rig::new(PortKind::AnyCore);
-    rig.scripts.lua.time_limits.script = std::time::Duration::ZERO;
-    let output = text(&rig.exchange(b"MULTI\r\nINCR k\r\nEVAL return 1 k\r\nEXEC\r\nGET k\r\n"));
+    rig.scripts.lua.time_limits = crate::scripts::time_limits::TimeLimits::default();
+    let mut input = b"MULTI\r\nINCR k\r\n".to_vec();
+    proto::resp::encode::request(&mut input, &[b"EVAL", b"while true do end", b"1", b"k"]);
+    input.extend_from_slice(b"INCR k\r\nEXEC\r\nGET k\r\n");
+    let output = text(&rig.exchange(&input));
     assert!(output.ends_with("-ERR the transaction takes too long\r\n$-1\r\n"), "{output}");
 }
 
