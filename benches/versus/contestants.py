@@ -30,7 +30,7 @@ ETCD_HOSTS, ETCD_PORT, ETCD_PEER_PORT = ["127.0.9.11", "127.0.9.12", "127.0.9.13
 # room.
 ETCD_QUOTA_BYTES = 8 << 30
 # Several clusters may run side by side, each in a network of its own: 127.0.CLUSTER.NODE.
-CORACLE_NETWORKS = itertools.cycle(range(32, 64))
+NETWORKS = itertools.cycle(range(32, 64))
 ANY_CORE_PORT, CORE_PORT, HTTP_PORT = 7400, 7401, 7480
 STOP_SECONDS = 15
 
@@ -135,8 +135,8 @@ def ask(host, port, line):
         return ""
 
 
-def redis_command(port, directory, *more):
-    return ["redis-server", "--bind", REDIS_HOST, "--port", str(port), "--save", "", "--dir",
+def redis_command(host, directory, *more):
+    return ["redis-server", "--bind", host, "--port", str(REDIS_PORT), "--save", "", "--dir",
             directory, "--daemonize", "no", *more]
 
 
@@ -145,24 +145,32 @@ def coracle_command(*flags):
     return [os.path.abspath(binary), "serve", "--pin", "float", *flags]
 
 
+def new_hosts(count):
+    """Addresses that no other contestant has."""
+    network = next(NETWORKS)
+    return [f"127.0.{network}.{node}" for node in range(1, count + 1)]
+
+
 @contextlib.contextmanager
 def redis(replicas=0, persistence=("--appendonly", "no")):
     """A redis-server with so many asynchronous replicas."""
     with Servers() as servers:
-        ports = [REDIS_PORT + number for number in range(replicas + 1)]
-        for port in ports:
+        primary, *followers = hosts = new_hosts(replicas + 1)
+        for host in hosts:
             follow = []
-            if port != REDIS_PORT:
-                follow = ["--replicaof", REDIS_HOST, str(REDIS_PORT), "--repl-diskless-load",
+            if host != primary:
+                follow = ["--replicaof", primary, str(REDIS_PORT), "--repl-diskless-load",
                           "on-empty-db", "--repl-diskless-sync-delay", "0"]
-            directory = servers.subdirectory(f"redis-{port}")
-            servers.spawn(*redis_command(port, directory, *persistence, *follow))
+            directory = servers.subdirectory(f"redis-{host}")
+            servers.spawn(*redis_command(host, directory, *persistence, *follow))
+        # One that was there before would answer sooner than this one gives up.
+        itself = f"process_id:{servers.processes[0].pid}\r\n"
         servers.wait_for("redis-server answers",
-                         lambda: "PONG" in ask(REDIS_HOST, REDIS_PORT, "PING"))
-        for port in ports[1:]:
+                         lambda: itself in ask(primary, REDIS_PORT, "INFO server"))
+        for host in followers:
             servers.wait_for("the replica follows", lambda: "master_link_status:up" in ask(
-                REDIS_HOST, port, "INFO replication"))
-        servers.addresses = [f"{REDIS_HOST}:{REDIS_PORT}"]
+                host, REDIS_PORT, "INFO replication"))
+        servers.addresses = [f"{primary}:{REDIS_PORT}"]
         yield servers
 
 
@@ -182,14 +190,15 @@ def memcached():
 
 @contextlib.contextmanager
 def coracle(options, protocol="resp-cluster", durability="memory", nodes=3, cores=None,
-            shards=None, read_from="leader", memory="1GiB", flags=()):
-    """So many nodes of Coracle, ready. Load that follows the map of the cluster begins at the core
-    ports, other load goes to the any-core ports."""
+            shards=None, read_from="leader", memory="1GiB", flags=(), apart=False):
+    """So many nodes of Coracle, ready: one cluster, or each one of its own if they are `apart`.
+    Load that follows the map of the cluster begins at the core ports, other load goes to the
+    any-core ports."""
     with Servers() as servers:
-        network = next(CORACLE_NETWORKS)
-        hosts = [f"127.0.{network}.{node}" for node in range(1, nodes + 1)]
-        members = ",".join(f"{node}={host}" for node, host in enumerate(hosts, 1))
-        for node in range(1, nodes + 1):
+        hosts = new_hosts(nodes)
+        named = [f"{node}={host}" for node, host in enumerate(hosts, 1)]
+        for node, itself in enumerate(named, 1):
+            members = itself if apart else ",".join(named)
             servers.spawn(*coracle_command(
                 "--node-id", str(node), "--members", members,
                 "--cores", str(cores or options.cores), "--shards", str(shards or options.shards),
@@ -299,6 +308,7 @@ def contestants(options):
         "coracle-one": lambda: coracle(options, "resp", **one),
         "coracle-one-polling": lambda: coracle(options, "resp", flags=["--busy-poll=1ms"], **one),
         "coracle-one-binary": lambda: coracle(options, "binary", **one),
+        "coracle-apart": lambda: coracle(options, "resp", apart=True),
         "coracle": lambda: coracle(options),
         "coracle-any": lambda: coracle(options, "resp"),
         "coracle-replicas": lambda: coracle(options, read_from="replica"),

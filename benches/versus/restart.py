@@ -35,7 +35,7 @@ class Restarted(Servers):
 
     def start(self):
         if self.name == "redis":
-            self.spawn(*redis_command(self.port, self.data, "--appendonly", "no"))
+            self.spawn(*redis_command(self.host, self.data, "--appendonly", "no"))
         else:
             self.spawn(*coracle_command("--members", f"1={self.host}", "--data-dir", self.data,
                                         "--memory", "8GiB", "--cores", str(os.cpu_count())))
