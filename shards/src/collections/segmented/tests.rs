@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::collections::{Bound, Found, ask, change};
+use crate::store::{absorb, hash_bytes};
 
 const SECRET: u64 = 0x1234;
 
@@ -348,6 +349,32 @@ fn lists_in_segments_come_to_the_same_as_packed_ones() {
 #[test]
 fn sorted_sets_in_segments_come_to_the_same_as_packed_ones() {
     run(Kind::SortedSet, step_of_scores);
+}
+
+/// Logs are applied anew by later versions, and those compare digests with this one.
+#[test]
+fn calls_lead_to_the_same_bytes_and_segments_in_every_version() {
+    let sum = |kind, step: fn(&mut Pair)| {
+        let mut pair = Pair::new(kind, 1);
+        (0..5_000).fold(0, |sum, _| {
+            step(&mut pair);
+            let packed = hash_bytes(pair.packed.as_deref().unwrap_or_default());
+            absorb(sum, [packed, pair.segmented.sum(), pair.segmented.accounted_bytes()])
+        })
+    };
+    let sums = [
+        sum(Kind::Hash, step_of_names),
+        sum(Kind::Set, step_of_names),
+        sum(Kind::List, step_of_lists),
+        sum(Kind::SortedSet, step_of_scores),
+    ];
+    let expected = [
+        0xf53c_0702_e580_cd1e,
+        0x9ff9_c5f5_a39b_1ce4,
+        0xfb9a_0fbf_0c17_c3f6,
+        0xc2e5_89e5_0470_5294,
+    ];
+    assert_eq!(sums, expected, "{sums:#x?}");
 }
 
 #[test]
