@@ -3,6 +3,7 @@
 //! New records come last, so that fields and members are in the order in which they were added.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use super::call::{Action, Call};
 use super::packed::{
@@ -20,49 +21,57 @@ pub(super) fn put(call: &Call<'_>, old: Packed<'_>, new: &mut Vec<u8>) -> Change
     if let (Some(record), None) = (one_by_one.next(), one_by_one.next()) {
         return put_one(call, old, record, new);
     }
-    let places = Places::new(old.records(call.kind), given.map(|record| record.name));
+    let places = Places::new(call.kind, old, given.map(|record| record.name));
     let replaces = call.kind == Kind::Hash && !call.has(Action::ONLY_NEW);
-    let mut replaced = BTreeMap::new();
-    let mut added: Vec<Record<'_>> = Vec::new();
-    let mut added_places = BTreeMap::new();
+    let mut edits: Vec<Option<Edit>> = vec![None; places.len()];
+    let mut added = 0;
     for record in given {
-        if let Some(found) = places.find(record.name) {
-            if replaces {
-                replaced.insert(found.start, (found.end, record));
+        let Some((number, found)) = places.look_up(record.name) else { continue };
+        match &mut edits[number] {
+            Some(edit) if replaces => edit.given = record.range(),
+            edit @ None if replaces || found.is_none() => {
+                added += u32::from(found.is_none());
+                let gone = found.map_or(old.body.len()..old.body.len(), |found| found.range());
+                *edit = Some(Edit { gone, given: record.range(), first_given_at: record.start });
             }
-        } else if let Some(&place) = added_places.get(record.name) {
-            if replaces {
-                added[place] = record;
-            }
-        } else {
-            added_places.insert(record.name, added.len());
-            added.push(record);
+            _ => {}
         }
     }
-    let number = added.len() as i64;
-    if replaced.is_empty() && added.is_empty() {
-        return Changed::nothing(number);
+    if edits.iter().all(Option::is_none) {
+        return Changed::nothing(0);
     }
+    edits.sort_unstable_by_key(|edit| edit.as_ref().map(Edit::place));
     let mut composer = Composer::new(new);
     let mut at = 0;
-    for (start, (end, record)) in replaced {
-        composer.copy(&old.body[at..start]);
-        composer.copy(&given.body[record.range()]);
-        at = end;
+    for edit in edits.into_iter().flatten() {
+        composer.copy(&old.body[at..edit.gone.start]);
+        composer.copy(&given.body[edit.given]);
+        at = edit.gone.end;
     }
     composer.copy(&old.body[at..]);
-    for record in &added {
-        composer.copy(&given.body[record.range()]);
+    composer.finish(old.count + added);
+    Changed::left(i64::from(added), old.count + added)
+}
+
+/// What becomes of one name: bytes of the call take the place of those of the collection, which for
+/// a new name are none, at its end.
+#[derive(Clone)]
+struct Edit {
+    gone: Range<usize>,
+    given: Range<usize>,
+    first_given_at: usize,
+}
+
+impl Edit {
+    fn place(&self) -> (usize, usize) {
+        (self.gone.start, self.first_given_at)
     }
-    let count = old.count + added.len() as u32;
-    composer.finish(count);
-    Changed::left(number, count)
 }
 
 /// The same for one field or member, which is by far the commonest case.
 fn put_one(call: &Call<'_>, old: Packed<'_>, given: Record<'_>, new: &mut Vec<u8>) -> Changed {
     let bytes = &call.elements.bytes()[given.range()];
-    match old.records(call.kind).find(|record| record.is_called(given.name)) {
+    match old.find(call.kind, given.name) {
         None => {
             let end = old.body.len();
             old.splice(end..end, old.count + 1, new, |composer| composer.copy(bytes));
@@ -78,7 +87,7 @@ fn put_one(call: &Call<'_>, old: Packed<'_>, given: Record<'_>, new: &mut Vec<u8
 
 /// Removes fields or members.
 pub(super) fn remove(call: &Call<'_>, old: Packed<'_>, new: &mut Vec<u8>) -> Changed {
-    let places = Places::new(old.records(call.kind), call.elements.flatten());
+    let places = Places::new(call.kind, old, call.elements.flatten());
     let names = call.elements.flatten();
     let removed = names.filter_map(|name| places.find(name)).map(|found| (found.start, found.end));
     without(old, removed.collect(), new)
@@ -131,7 +140,7 @@ pub(super) fn find(
     packed: Packed<'_>,
     answer: &mut Vec<u8>,
 ) -> Result<(), Status> {
-    let places = Places::new(packed.records(call.kind), call.elements.flatten());
+    let places = Places::new(call.kind, packed, call.elements.flatten());
     for name in call.elements.flatten() {
         // A single one may be longer.
         check_length(answer)?;
@@ -167,7 +176,7 @@ pub(super) fn increment(
     new: &mut Vec<u8>,
 ) -> Result<Changed, Status> {
     let field = call.first();
-    let found = old.records(call.kind).find(|record| record.is_called(field));
+    let found = old.find(call.kind, field);
     let current = found.map_or(Some(0), |found| parse_signed(found.rest));
     let sum = current.ok_or(Status::NotANumber)?.checked_add(call.numbers[0]);
     let sum = sum.ok_or(Status::Overflow)?;
@@ -185,7 +194,7 @@ pub(super) fn increment_float(
     let mut elements: Elements<'_> = call.elements;
     let (field, delta) = (elements.next_present(), elements.next_present());
     let delta = delta.try_into().map(f64::from_le_bytes).map_err(|_| Status::Invalid)?;
-    let found = old.records(call.kind).find(|record| record.is_called(field));
+    let found = old.find(call.kind, field);
     let text = float_sum(found.map(|found| found.rest), delta)?;
     push_element(answer, text.as_bytes());
     let count = write_field(old, found, field, text.as_bytes(), new);

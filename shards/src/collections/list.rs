@@ -97,7 +97,7 @@ pub(super) fn replace(
 pub(super) fn insert(call: &Call<'_>, old: Packed<'_>, new: &mut Vec<u8>) -> Changed {
     let mut elements = call.elements;
     let (pivot, element) = (elements.next_present(), elements.next_present());
-    let Some(found) = old.records(call.kind).find(|record| record.is_called(pivot)) else {
+    let Some(found) = old.find(call.kind, pivot) else {
         return Changed::nothing(-1);
     };
     let at = if call.has(Action::FRONT) { found.start } else { found.end };

@@ -5,7 +5,6 @@
 //! of its records (4 bytes, little-endian) and their elements. A record is an element, but a field
 //! with its value in hashes; in sorted sets the first eight bytes of the element are the score.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::Kind;
@@ -41,26 +40,28 @@ pub(super) fn push_varint(out: &mut Vec<u8>, mut number: u64) {
 #[inline]
 pub(super) fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     let (&first, rest) = bytes.split_first()?;
-    *bytes = rest;
-    match first < 0x80 {
-        true => Some(u64::from(first)),
-        false => take_long_varint(first, bytes),
-    }
+    let number;
+    (number, *bytes) = match first < 0x80 {
+        true => (u64::from(first), rest),
+        false => long_varint(first, rest)?,
+    };
+    Some(number)
 }
 
+/// It takes the bytes and returns the rest, so that loops over elements keep them in registers.
 #[cold]
-fn take_long_varint(first: u8, bytes: &mut &[u8]) -> Option<u64> {
+fn long_varint(first: u8, mut bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut number = u64::from(first & 0x7f);
     let mut last = first;
     let mut shift = 0;
     while last >= 0x80 {
         let (&byte, rest) = bytes.split_first()?;
-        *bytes = rest;
+        bytes = rest;
         shift += 7;
         number |= u64::from(byte & 0x7f).checked_shl(shift)?;
         last = byte;
     }
-    Some(number)
+    Some((number, bytes))
 }
 
 /// Appends that an element is absent.
@@ -133,6 +134,16 @@ impl<'a> Packed<'a> {
         Records { kind, body: self.body, at: 0 }
     }
 
+    /// The first record with this name.
+    pub fn find(self, kind: Kind, name: &[u8]) -> Option<Record<'a>> {
+        let start = match kind {
+            Kind::Hash | Kind::Stream => start_of::<0, true>(self.body, name),
+            Kind::SortedSet => start_of::<SCORE_BYTES, false>(self.body, name),
+            Kind::List | Kind::Set => start_of::<0, false>(self.body, name),
+        };
+        Records { kind, body: self.body, at: start? }.next()
+    }
+
     /// Puts a collection of `count` records together: this one, but what `put` adds stands in the
     /// place of what lies in `range`.
     pub fn splice(
@@ -150,6 +161,37 @@ impl<'a> Packed<'a> {
     }
 }
 
+/// Where the first record with a name begins, if names have so many bytes in front of them.
+///
+/// The hot path of collections, per record that is passed by. What must not be added: a call, or a
+/// branch that goes either way for names that differ.
+fn start_of<const FRONT_BYTES: usize, const HAS_VALUES: bool>(
+    body: &[u8],
+    name: &[u8],
+) -> Option<usize> {
+    let (mut elements, wanted) = (Elements(body), fingerprint(name));
+    loop {
+        let left = elements.0.len();
+        let other = elements.next()??.get(FRONT_BYTES..)?;
+        if fingerprint(other) == wanted && other == name {
+            return Some(body.len() - left);
+        }
+        if HAS_VALUES {
+            elements.next()??;
+        }
+    }
+}
+
+/// A number that most names of a collection differ in: they begin alike, and have different ends.
+#[inline]
+fn fingerprint(name: &[u8]) -> u64 {
+    let end = match name.last_chunk() {
+        Some(end) => u32::from_be_bytes(*end),
+        None => name.iter().fold(0, |end, &byte| end << 8 | u32::from(byte)),
+    };
+    (name.len() as u64) << 32 | u64::from(end)
+}
+
 /// One record: where it is, its name, and what belongs to that.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Record<'a> {
@@ -160,10 +202,10 @@ pub(super) struct Record<'a> {
 }
 
 impl Record<'_> {
-    /// Whether this is its name. Names of a collection mostly begin alike, and differ at the end.
+    /// Whether this is its name.
     #[inline]
     pub fn is_called(&self, name: &[u8]) -> bool {
-        self.name.len() == name.len() && self.name.last() == name.last() && self.name == name
+        fingerprint(self.name) == fingerprint(name) && self.name == name
     }
 
     pub fn range(&self) -> Range<usize> {
@@ -200,30 +242,45 @@ impl<'a> Iterator for Records<'a> {
     }
 }
 
-/// Where the records with some names are.
-pub(super) struct Places<'n, 'a>(BTreeMap<&'n [u8], Option<Record<'a>>>);
+/// Where the records with some names are: each name once, in the order of fingerprints and names.
+pub(super) struct Places<'n, 'a>(Vec<(Fingerprinted<'n>, Option<Record<'a>>)>);
+
+type Fingerprinted<'n> = (u64, &'n [u8]);
 
 impl<'n, 'a> Places<'n, 'a> {
     /// Looks for all names while it passes by the records once.
-    pub fn new(mut records: Records<'a>, names: impl Iterator<Item = &'n [u8]>) -> Self {
-        let mut places: BTreeMap<_, _> = names.map(|name| (name, None)).collect();
-        if places.len() == 1 {
-            for (name, place) in &mut places {
-                *place = records.find(|record| record.is_called(name));
-            }
-            return Places(places);
+    pub fn new(kind: Kind, packed: Packed<'a>, names: impl Iterator<Item = &'n [u8]>) -> Self {
+        let mut places = Places(names.map(|name| ((fingerprint(name), name), None)).collect());
+        if let [((_, name), found)] = &mut places.0[..] {
+            *found = packed.find(kind, name);
+            return places;
         }
-        for record in records {
-            if let Some(place) = places.get_mut(record.name) {
-                *place = Some(record);
+        places.0.sort_unstable_by_key(|(key, _)| *key);
+        places.0.dedup_by_key(|(key, _)| *key);
+        for record in packed.records(kind) {
+            if let Some((number, _)) = places.look_up(record.name) {
+                places.0[number].1 = Some(record);
             }
         }
-        Places(places)
+        places
+    }
+
+    /// Different names.
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Which of the names it is, if any, and its record.
+    #[inline]
+    pub fn look_up(&self, name: &[u8]) -> Option<(usize, Option<Record<'a>>)> {
+        let key = (fingerprint(name), name);
+        let number = self.0.binary_search_by_key(&key, |(key, _)| *key).ok()?;
+        Some((number, self.0[number].1))
     }
 
     /// The record with one of these names, if there is one.
     pub fn find(&self, name: &[u8]) -> Option<Record<'a>> {
-        self.0.get(name).copied().flatten()
+        self.look_up(name)?.1
     }
 }
 

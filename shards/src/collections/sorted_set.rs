@@ -186,7 +186,7 @@ fn put_one(
     new: &mut Vec<u8>,
     answer: &mut Vec<u8>,
 ) -> Result<Changed, Status> {
-    let found = old.records(call.kind).find(|record| record.is_called(name));
+    let found = old.find(call.kind, name);
     let current = found.as_ref().map(score_of);
     let score = new_score(call, current, given)?;
     if call.has(Action::ADD_SCORE) {
@@ -196,8 +196,10 @@ fn put_one(
     let Some(score) = score.filter(|score| !is_same(*score)) else {
         return Ok(Changed::nothing(0));
     };
-    let comes_before = |record: &Record<'_>| order(record, score, name).is_lt();
-    let at = old.records(call.kind).take_while(comes_before).last().map_or(0, |last| last.end);
+    // Most are decided by the processor's own order of numbers.
+    let comes_before =
+        |record: &Record<'_>| score_of(record) < score || order(record, score, name).is_lt();
+    let at = old.records(Kind::SortedSet).take_while(comes_before).fold(0, |_, record| record.end);
     // What it had before lies on either side of its new place.
     let gone = found.map_or(at..at, |found| found.range());
     let mut composer = Composer::new(new);

@@ -61,9 +61,9 @@ fn score(score: f64, name: &str) -> Vec<u8> {
     [&score.to_le_bytes(), name.as_bytes()].concat()
 }
 
-/// Few names, so that they meet, some of them long, and now and then many at once.
+/// Few names, so that they meet, some of them long or with the same end, and at times many at once.
 fn names() -> impl Strategy<Value = Vec<String>> {
-    let name = prop_oneof![9 => "[a-f]", 1 => "[a-b]{126,130}"];
+    let name = prop_oneof![7 => "[a-f]", 2 => "[a-c]:name", 1 => "[a-b]{126,130}"];
     prop_oneof![9 => vec(name.clone(), 1..4), 1 => vec(name, 10..40)]
 }
 

@@ -15,13 +15,14 @@
 //! segments on every replica. A refused call has changed nothing.
 
 mod groups;
+mod segment;
 mod sequence;
 mod stream;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use groups::DELIVERED_MAX;
-pub(crate) use sequence::Segment;
+pub(crate) use segment::Segment;
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -366,9 +367,8 @@ impl Segmented {
 
     fn insert(&mut self, call: &Call<'_>) -> Result<i64, Status> {
         let pivot = call.first();
-        let has_pivot = |place: &Place| {
-            self.records.packed(*place).records(self.kind).any(|record| record.is_called(pivot))
-        };
+        let has_pivot =
+            |place: &Place| self.records.packed(*place).find(self.kind, pivot).is_some();
         let Some(place) = self.records.places().find(has_pivot) else { return Ok(-1) };
         self.records.edit(Some(place), call, &mut Vec::new())?;
         Ok(self.len() as i64)

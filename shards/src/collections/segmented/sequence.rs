@@ -1,10 +1,9 @@
 //! Records in segments of some kilobytes, and these in groups.
 //!
-//! A segment is a small packed collection, and is never changed: another one takes its place. So a
-//! change costs a segment, however many there are. Copies share groups until one of them changes:
-//! so a snapshot may hold on to what there was. To find the record at a place, or the place of a
-//! record, takes a look at the groups, one at the segments of a group, and one at the records of a
-//! segment.
+//! A [`Segment`] is a small packed collection. So a change costs a segment, however many there are.
+//! Copies share groups until one of them changes: so a snapshot may hold on to what there was. To
+//! find the record at a place, or the place of a record, takes a look at the groups, one at the
+//! segments of a group, and one at the records of a segment.
 //!
 //! Records stand either where they were put ([`Arrangement::ByPlace`]) or by the hashes of their
 //! names ([`Arrangement::ByName`]). Where one segment ends and the next one begins is a part of the
@@ -22,8 +21,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::super::call::{Action, Call};
 use super::super::packed::{COUNT_BYTES, Elements, Packed, Record, push_element};
 use super::super::{Becomes, Changed, Kind, carry_out, list};
+use super::Segment;
 use crate::reply::Status;
-use crate::store::{absorb, hash_bytes};
+use crate::store::prefetch_bytes;
 
 /// Bytes of a segment, at most, unless it is a single record or names have the same hash. Few in
 /// tests, so that these see many segments.
@@ -44,10 +44,6 @@ const NAME_HASH_BITS: u32 = 48;
 const PLACES_AT_ONCE: usize = 256 << 10;
 /// Bytes after which a page has no further segment.
 const PAGE_BYTES_MAX: usize = 256 << 10;
-
-/// What a segment counts for beside its bytes, and the share of them that is lost to rounding.
-const SEGMENT_HEAD_BYTES: usize = 128;
-const SEGMENT_ROUNDING: usize = 8;
 
 /// A packed collection, whose records are in the order of their names, with some changes. Returns
 /// how many of the names were there as well.
@@ -95,59 +91,6 @@ pub(super) enum Arrangement {
 #[inline]
 fn hash_name(name: &[u8], secret: u64) -> u64 {
     xxh3_64_with_seed(name, secret) >> (u64::BITS - NAME_HASH_BITS)
-}
-
-/// A packed collection of one kilobyte or a few.
-#[derive(Clone, Debug)]
-pub(crate) struct Segment {
-    packed: Arc<[u8]>,
-    /// See the module's description.
-    key: u64,
-    hash: u64,
-    count: u32,
-}
-
-impl Segment {
-    /// A segment with a packed collection that is not empty.
-    pub fn new(packed: &[u8], key: u64) -> Self {
-        let count = Packed::of(packed).count;
-        debug_assert!(count > 0);
-        Segment { packed: packed.into(), key, hash: hash_bytes(packed), count }
-    }
-
-    /// A segment that another replica had; `None` if it is none, or empty.
-    pub fn taken_over(packed: &[u8], key: u64) -> Option<Self> {
-        (Packed::of(packed).count > 0).then(|| Segment::new(packed, key))
-    }
-
-    fn of_body(body: &[u8], count: usize, key: u64) -> Self {
-        let packed = [&(count as u32).to_le_bytes(), body].concat();
-        Segment::new(&packed, key)
-    }
-
-    /// The packed collection.
-    pub fn packed(&self) -> &[u8] {
-        &self.packed
-    }
-
-    /// See the module's description.
-    pub fn key(&self) -> u64 {
-        self.key
-    }
-
-    /// Whether the bytes are those that were written.
-    pub fn is_intact(&self) -> bool {
-        hash_bytes(&self.packed) == self.hash
-    }
-
-    /// What it adds to the sum of its sequence.
-    fn term(&self) -> u64 {
-        absorb(self.hash, [self.key])
-    }
-
-    fn accounted_bytes(&self) -> usize {
-        self.packed.len() + self.packed.len() / SEGMENT_ROUNDING + SEGMENT_HEAD_BYTES
-    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -268,7 +211,14 @@ impl Sequence {
     /// The packed collection at a place.
     #[inline]
     pub fn packed(&self, place: Place) -> Packed<'_> {
-        Packed::of(&self.get(place).packed)
+        Packed::of(self.get(place).packed())
+    }
+
+    /// Its bytes, for who will pass by all records: each step would wait for memory by itself.
+    fn fetch(&self, place: Place) -> &[u8] {
+        let packed = self.get(place).packed();
+        prefetch_bytes(packed, SEGMENT_BYTES_MAX);
+        packed
     }
 
     pub fn first(&self) -> Option<Place> {
@@ -364,14 +314,13 @@ impl Sequence {
     /// The record with a name, by name.
     #[inline]
     pub fn find(&self, name: &[u8]) -> Option<Record<'_>> {
-        let packed = self.packed(self.place_of_name(name)?);
-        packed.records(self.kind).find(|record| record.is_called(name))
+        Packed::of(self.fetch(self.place_of_name(name)?)).find(self.kind, name)
     }
 
     /// The last segment whose first record `is_before`, or the first segment.
     pub fn place_where(&self, is_before: impl Fn(&Record<'_>) -> bool) -> Option<Place> {
         self.last_where(|segment| {
-            Packed::of(&segment.packed).records(self.kind).next().is_some_and(|r| is_before(&r))
+            Packed::of(segment.packed()).records(self.kind).next().is_some_and(|r| is_before(&r))
         })
     }
 
@@ -548,9 +497,9 @@ impl Sequence {
                 continue;
             }
             let span = list::span(self.kind, packed, first..first + here);
-            let mut new = Vec::new();
-            packed.splice(span, (count - here) as u32, &mut new, |_| {});
-            self.replace(place, &new);
+            // By place only a single record is too long for a segment, so nothing is to be cut.
+            self.rewrite(place, span, &[], count - here);
+            self.join(place);
         }
     }
 
@@ -581,7 +530,8 @@ impl Sequence {
                 (self.arrangement, self.previous(place), self.next(place))
             {
                 // What is first has the lowest hashes.
-                let next = Segment { key: 0, ..self.get(next).clone() };
+                let mut next = self.get(next).clone();
+                next.key = 0;
                 self.splice(place, 0, 1, Vec::new());
                 return self.splice(Place { group: 0, slot: 0 }, 0, 1, vec![next]);
             }
@@ -593,10 +543,22 @@ impl Sequence {
             let pieces = self.cut(packed, key, Some(place), target);
             return self.splice(place, 0, 1, pieces);
         }
-        self.splice(place, 0, 1, vec![Segment::new(new, key)]);
-        if new.len() < JOINED_BELOW_BYTES {
-            self.join(place);
-        }
+        self.rewrite(place, 0..self.get(place).body().len(), packed.body, packed.count as usize);
+        self.join(place);
+    }
+
+    /// Changes one segment: see [`Segment::splice`].
+    fn rewrite(&mut self, place: Place, span: Range<usize>, added: &[u8], count: usize) {
+        let group = Arc::make_mut(&mut self.groups[place.group]);
+        let segment = &mut group.segments[place.slot];
+        let (former, bytes) = (segment.count as usize, segment.accounted_bytes());
+        let others = self.sum.wrapping_sub(segment.term());
+        segment.splice(span, added, count);
+        self.sum = others.wrapping_add(segment.term());
+        self.bytes = self.bytes - bytes + segment.accounted_bytes();
+        self.count = self.count - former + count;
+        group.count = group.count - former + count;
+        self.writes += 1;
     }
 
     /// Carries out a call on the collection that a segment is; without one, on one that is absent.
@@ -607,7 +569,7 @@ impl Sequence {
         answer: &mut Vec<u8>,
     ) -> Result<Changed, Status> {
         let mut new = Vec::with_capacity(SEGMENT_BYTES_MAX);
-        let old = place.map(|place| &*self.get(place).packed);
+        let old = place.map(|place| self.fetch(place));
         let changed = carry_out(call, old, &mut new, answer)?;
         match (changed.becomes, place) {
             (Becomes::Same, _) | (Becomes::Gone, None) => {}
@@ -660,16 +622,17 @@ impl Sequence {
         before - self.count
     }
 
-    /// Joins a short segment with the next one, if that is not long either. Those in front of it
+    /// Joins a segment with the next one, if it is short and that is not long. Those in front of it
     /// stay where they are. Groups play no part: they are not the same on every replica.
     fn join(&mut self, place: Place) {
-        let Some(next) = self.next(place) else { return };
+        let is_short = self.get(place).packed().len() < JOINED_BELOW_BYTES;
+        let Some(next) = self.next(place).filter(|_| is_short) else { return };
         let [one, other] = [self.get(place), self.get(next)];
-        if one.packed.len() + other.packed.len() > SEGMENT_BYTES_MAX / 2 {
+        if one.packed().len() + other.packed().len() > SEGMENT_BYTES_MAX / 2 {
             return;
         }
-        let body = [&one.packed[COUNT_BYTES..], &other.packed[COUNT_BYTES..]].concat();
-        let joined = Segment::of_body(&body, (one.count + other.count) as usize, one.key);
+        let count = (one.count + other.count) as usize;
+        let joined = Segment::of_parts(&[one.body(), other.body()], count, one.key);
         self.splice(next, 0, 1, Vec::new());
         self.splice(place, 0, 1, vec![joined]);
     }
@@ -683,11 +646,10 @@ impl Sequence {
             return self.splice(Place { group: 0, slot: 0 }, 0, 0, pieces);
         };
         let neighbour = self.get(place);
-        let (key, packed) = (neighbour.key, Packed::of(&neighbour.packed));
-        if neighbour.packed.len() + body.len() <= SEGMENT_BYTES_MAX {
-            let bodies = if at_front { [body, packed.body] } else { [packed.body, body] };
-            let segment = Segment::of_body(&bodies.concat(), packed.count as usize + count, key);
-            return self.splice(place, 0, 1, vec![segment]);
+        let (key, packed) = (neighbour.key, Packed::of(neighbour.packed()));
+        if neighbour.packed().len() + body.len() <= SEGMENT_BYTES_MAX {
+            let at = if at_front { 0 } else { packed.body.len() };
+            return self.rewrite(place, at..at, body, packed.count as usize + count);
         }
         if at_front {
             let mut pieces = self.cut(added, 0, None, SEGMENT_BYTES_MAX);
@@ -736,7 +698,7 @@ impl Sequence {
         let (mut start, mut count, mut end) = (0, 0, 0);
         let mut add = |span: Range<usize>, count| {
             let key = key.wrapping_add(pieces.len() as u64 * LABEL_STEP);
-            pieces.push(Segment::of_body(&packed.body[span], count, key));
+            pieces.push(Segment::of_parts(&[&packed.body[span]], count, key));
         };
         for record in packed.records(self.kind) {
             if count > 0 && COUNT_BYTES + record.end - start > target {
@@ -760,7 +722,7 @@ impl Sequence {
         for (hash, record) in records {
             let is_full = COUNT_BYTES + body.len() + record.range().len() > target;
             if count > 0 && is_full && last != Some(hash) {
-                pieces.push(Segment::of_body(&body, count, first));
+                pieces.push(Segment::of_parts(&[&body], count, first));
                 (count, first) = (0, hash);
                 body.clear();
             }
@@ -768,7 +730,7 @@ impl Sequence {
             (count, last) = (count + 1, Some(hash));
         }
         if count > 0 {
-            pieces.push(Segment::of_body(&body, count, first));
+            pieces.push(Segment::of_parts(&[&body], count, first));
         }
         pieces
     }
@@ -869,7 +831,7 @@ impl Sequence {
             assert_eq!(count, group.count, "a group's count has drifted");
             for segment in &group.segments {
                 assert!(segment.is_intact() && segment.count > 0);
-                let packed = Packed::of(&segment.packed);
+                let packed = Packed::of(segment.packed());
                 let hashes = packed.records(self.kind).map(|record| self.hash(record.name));
                 let hashes: Vec<_> = hashes.collect();
                 assert_eq!(hashes.len(), segment.count as usize);

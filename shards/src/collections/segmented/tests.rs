@@ -120,7 +120,8 @@ impl Pair {
         for number in 0..records + names {
             let (is_by_name, segment) =
                 self.segmented.segments_from(number).next().expect("a segment");
-            copy.push_segment(Segment::new(segment.packed(), segment.key()), is_by_name);
+            let segment = Segment::taken_over(segment.packed(), segment.key()).expect("records");
+            copy.push_segment(segment, is_by_name);
         }
         copy.check();
         assert_eq!(state(&copy), state(&self.segmented));

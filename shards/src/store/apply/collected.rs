@@ -3,11 +3,11 @@
 use super::super::entries::{Content, Entry};
 use super::segmented::needs_segments;
 use super::{Effect, OldValue, Target};
-use crate::collections::{self, Becomes, Call, Found, Kind};
+use crate::collections::{self, Becomes, Call, Found, Kind, PACKED_BYTES_MAX};
 use crate::ids::{Millis, Version};
 use crate::reply::Status;
 use crate::store::arena::Address;
-use crate::store::{Answer, Outcome, Store, point, time_left};
+use crate::store::{Answer, Outcome, Store, point, prefetch_bytes, time_left};
 
 /// Memory for the next collection or answer is kept up to this size, in bytes.
 const KEPT_BYTES_MAX: usize = 64 << 10;
@@ -48,6 +48,7 @@ impl Store {
         let mut new = std::mem::take(&mut self.composed);
         let mut answer = Vec::new();
         let value = target.found.map(|address| self.entries.get(address).value());
+        prefetch_bytes(value.unwrap_or_default(), PACKED_BYTES_MAX);
         let changed = collections::change(call, value, &mut new, &mut answer);
         // It has passed by all of the old value, whatever has come of that.
         self.rewritten_bytes += (new.len() + value.map_or(0, <[u8]>::len)) as u64;
