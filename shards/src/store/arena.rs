@@ -236,6 +236,11 @@ impl Arena {
         }
     }
 
+    /// Without items, and with [some of its memory](Pieces::renewed).
+    pub fn renewed(self) -> Self {
+        Arena { bytes: self.bytes.renewed(), ..Arena::new() }
+    }
+
     /// The bytes from an item's first on, and others behind its last.
     #[inline]
     pub fn item(&self, address: Address) -> &[u8] {

@@ -60,6 +60,11 @@ pub(super) struct Blocks {
 }
 
 impl Blocks {
+    /// Without blocks, and with some of their memory.
+    pub fn renewed(self) -> Self {
+        Blocks { small: self.small.renewed(), ..Blocks::default() }
+    }
+
     /// Adds a block of the given parts, which are not all empty, and returns its number.
     pub fn add(&mut self, parts: [&[u8]; 3]) -> u32 {
         self.add_with_room(parts, 0)

@@ -113,6 +113,11 @@ impl<const UNIT_BYTES: usize, const CHUNK_BYTES: usize, const REGION_BYTES: usiz
     pub const RUN_BYTES_MAX: usize =
         if CHUNK_BYTES == SMALL_CHUNK_BYTES { CHUNK_BYTES / FREE_SHARE } else { CHUNK_BYTES };
 
+    /// Without runs, and with [some of their memory](Pieces::renewed).
+    pub fn renewed(self) -> Self {
+        Chunks { bytes: self.bytes.renewed(), ..Self::default() }
+    }
+
     fn units(bytes: usize) -> u16 {
         assert!((1..=Self::RUN_BYTES_MAX).contains(&bytes), "a run of {bytes} bytes");
         bytes.div_ceil(UNIT_BYTES) as u16

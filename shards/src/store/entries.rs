@@ -203,12 +203,16 @@ pub(super) struct Entries {
 impl Entries {
     /// Without entries.
     pub fn new() -> Self {
-        Entries {
-            arena: Arena::new(),
-            blocks: Blocks::default(),
-            collections: segmented::no_collections(),
-            epoch: None,
-        }
+        Entries::of(Arena::new(), Blocks::default())
+    }
+
+    /// Without entries, and with some of their memory.
+    pub fn renewed(self) -> Self {
+        Entries::of(self.arena.renewed(), self.blocks.renewed())
+    }
+
+    fn of(arena: Arena, blocks: Blocks) -> Self {
+        Entries { arena, blocks, collections: segmented::no_collections(), epoch: None }
     }
 
     #[inline]

@@ -261,8 +261,18 @@ impl fmt::Debug for Store {
 impl Store {
     /// An empty store whose shard time is at its beginning.
     pub fn new(settings: StoreSettings) -> Self {
+        Store::of(Entries::new(), settings)
+    }
+
+    /// A [new](Store::new) store that has up to 2 MiB of this one's memory: for who needs small
+    /// ones time and again. To map memory and to unmap it holds up all threads of the process.
+    pub fn renewed(self, settings: StoreSettings) -> Self {
+        Store::of(self.entries.renewed(), settings)
+    }
+
+    fn of(entries: Entries, settings: StoreSettings) -> Self {
         Store {
-            entries: Entries::new(),
+            entries,
             table: Table::new(),
             order: Order::new(),
             policy: ActivePolicy::new(settings.eviction, Address::NONE),

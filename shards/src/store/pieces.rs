@@ -23,6 +23,9 @@ const WARM_SHARE: usize = 32;
 /// Bytes that are given back in one step when all are.
 const STEP_BYTES: usize = 1 << 20;
 
+/// Bytes that stay resident for a user who starts over.
+const KEPT_BYTES_MAX: usize = 1 << 20;
+
 /// Bytes from which further ones lie on huge pages. The last of these, of 2 MiB on most machines,
 /// may be resident for nothing: a sixteenth at most, and half of that on the average.
 const HUGE_FROM_BYTES: usize = 32 << 20;
@@ -183,6 +186,14 @@ impl<const BYTES: usize, const REGION_BYTES: usize> Pieces<BYTES, REGION_BYTES> 
         }
     }
 
+    /// Without pieces in use. If there were few, the next ones need nothing of the system.
+    pub fn renewed(self) -> Self {
+        match self.begun * BYTES <= KEPT_BYTES_MAX {
+            true => Pieces { regions: self.regions, ..Self::default() },
+            false => Self::default(),
+        }
+    }
+
     /// Gives a part of a piece in use back, in which then lies anything.
     pub fn give_back(&mut self, number: u32, start: usize, len: usize) {
         let (region, place) = Self::place(number);
@@ -283,6 +294,21 @@ mod tests {
         numbers.iter().filter(|number| *number % 8 != 0).for_each(|number| pieces.release(*number));
         let sparse = resident(&pieces);
         assert!(sparse <= full / 8 + full / 8 / WARM_SHARE, "{sparse} of {full} bytes");
+    }
+
+    #[test]
+    fn who_starts_over_keeps_a_little_memory_and_not_much() {
+        for (count, resident) in [(KEPT_BYTES_MAX / PIECE, PIECE), (KEPT_BYTES_MAX / PIECE + 1, 0)]
+        {
+            let mut pieces = Pieces::<PIECE, REGION>::default();
+            for _ in 0..count {
+                let number = pieces.add();
+                pieces.get_mut(number).fill(1);
+            }
+            let mut pieces = pieces.renewed();
+            assert_eq!((pieces.in_use(), pieces.add()), (0, 0));
+            assert_eq!(resident_bytes(pieces.get(0)), resident, "after {count} pieces");
+        }
     }
 
     #[test]

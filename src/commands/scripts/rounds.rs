@@ -24,6 +24,7 @@ use shards::collections::Kind;
 use shards::command::{Command, Operation, VALUE_BYTES_MAX, WHOLE_BYTES_MAX};
 use shards::ids::{Nanos, ShardId};
 use shards::reply::{Class, Reply, Status, Token};
+use shards::store::Store;
 use shards::transaction::{TRANSACTION_COMMANDS_MAX, answers, together};
 
 use super::stage::{Failure, Found, Mark, Stage, error_reply};
@@ -169,6 +170,8 @@ struct Line {
 pub struct Rounds {
     /// The Lua.
     pub lua: Scripts,
+    /// An empty store for the next round.
+    spare: Option<Box<Store>>,
     lines: BTreeMap<ShardId, Line>,
     /// Lines whose next step can be taken.
     due: Vec<ShardId>,
@@ -221,7 +224,8 @@ impl Rounds {
                     found.value = value.map(<[u8]>::to_vec);
                 }
                 line.phase = Phase::Reading;
-                if line.found.iter().all(|found| found.reply.is_some()) {
+                // Answers come in order, so that the last is the one to be missing.
+                if line.found.iter().rev().all(|found| found.reply.is_some()) {
                     self.due.push(shard);
                 }
             }
@@ -386,9 +390,10 @@ impl Line {
             return;
         }
         let found = std::mem::take(&mut self.found);
-        let mut stage = Stage::new(&found, context);
+        let mut stage = Stage::new(&found, rounds.spare.take().map(|store| *store), context);
         let played = self.play(&mut stage, &mut rounds.lua, context);
-        let Stage { effects, outcomes, .. } = stage;
+        let (effects, outcomes, spare) = stage.finish(context);
+        rounds.spare = Some(Box::new(spare));
         // What was read of one key needs no confirmation: it was so at one time.
         if effects.is_empty() && self.jobs.iter().all(|job| job.keys.len() <= 1) {
             for (job, mut played) in self.jobs.drain(..).zip(played) {

@@ -70,17 +70,22 @@ pub struct Stage<'f> {
 }
 
 impl<'f> Stage<'f> {
-    /// A copy of what was found.
-    pub fn new(found: &'f [Found], context: &SessionContext<'_>) -> Self {
+    /// A copy of what was found, in the store that the last stage has left, if any.
+    pub fn new(found: &'f [Found], spare: Option<Store>, context: &SessionContext<'_>) -> Self {
         Stage {
             found,
-            store: copy(found, context),
+            store: copy(found, spare, context),
             aside: Aside::detached(Resp::Resp2),
             effects: Vec::new(),
             outcomes: Vec::new(),
             calls: Vec::new(),
             published_bytes: 0,
         }
+    }
+
+    /// The commands that write, their outcomes, and an empty store for the next stage.
+    pub fn finish(self, context: &SessionContext<'_>) -> (Vec<u8>, Vec<Status>, Store) {
+        (self.effects, self.outcomes, self.store.renewed(settings(context)))
     }
 
     /// How much was written so far.
@@ -399,7 +404,7 @@ impl<'f> Stage<'f> {
 
     /// Makes the copy anew, with what was written up to `mark`.
     fn restore(&mut self, mark: Mark, context: &SessionContext<'_>) {
-        self.store = copy(self.found, context);
+        self.store = copy(self.found, None, context);
         self.effects.truncate(mark.effects);
         self.outcomes.truncate(mark.outcomes);
         let (mut encoded, mut ordinal) = (&self.effects[..], 0);
@@ -548,13 +553,17 @@ fn written(ordinal: usize) -> Version {
     Version::new(Version::EPOCH_MAX, Index(1 + ordinal as u64), 0)
 }
 
-fn copy(found: &[Found], context: &SessionContext<'_>) -> Store {
-    let mut store = Store::new(StoreSettings {
+fn settings(context: &SessionContext<'_>) -> StoreSettings {
+    StoreSettings {
         bytes_max: SHARD_BYTES_MAX,
         value_bytes_max: context.facts.value_bytes_max as u64,
         eviction: context.facts.eviction,
         touch_interval: Millis(0),
-    });
+    }
+}
+
+fn copy(found: &[Found], spare: Option<Store>, context: &SessionContext<'_>) -> Store {
+    let mut store = spare.unwrap_or_else(|| Store::new(settings(context)));
     // Deadlines are in the shard's time, which may differ from this node's.
     let now = found.iter().find_map(|found| {
         let reply = found.reply?;

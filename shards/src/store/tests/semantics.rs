@@ -524,3 +524,17 @@ fn an_outcome_becomes_a_reply() {
     assert_eq!((read.expires_in, read.expires_at), (Some(Millis(600)), Some(Millis(2_000))));
     assert_eq!(replies.value(read), Some(&b"value"[..]));
 }
+
+#[test]
+fn a_renewed_store_is_like_a_new_one_whatever_lay_in_its_memory() {
+    let fill = |bench: &mut Bench, text: &str| {
+        for length in [0, 1, 30, 31, 500, 3_000, 9_000, 50_000] {
+            bench.apply(&format!("{text}{length}"), set(&text.repeat(length)));
+        }
+        bench.snapshot()
+    };
+    let mut former = Bench::new(1 << 20);
+    fill(former.at(5_000), "ÿ");
+    let mut renewed = Bench { store: former.store.renewed(super::settings(1 << 20)), version: 0 };
+    assert_eq!(fill(&mut renewed, "a"), fill(&mut Bench::new(1 << 20), "a"));
+}
