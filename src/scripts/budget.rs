@@ -31,15 +31,18 @@ impl Budget {
     /// ended at the next instruction.
     pub fn begin(&self, lua: &Lua, time: Duration) -> mlua::Result<()> {
         self.pattern_steps.set(0);
-        self.deadline.replace(Some(ProcessorDeadline::after(time)));
+        self.deadline.replace_with(|former| match former {
+            Some(former) => Some(former.renewed(time)),
+            None => Some(ProcessorDeadline::after(time)),
+        });
         let budget = self.clone();
         let is_over = || mlua::Error::runtime("ERR the script takes too long and was ended");
         let triggers = |count| HookTriggers::new().every_nth_instruction(count);
-        lua.set_hook(triggers(INSTRUCTIONS_PER_LOOK), move |lua, _| {
+        lua.set_global_hook(triggers(INSTRUCTIONS_PER_LOOK), move |lua, _| {
             if !budget.is_over() {
                 return Ok(VmState::Continue);
             }
-            lua.set_hook(triggers(1), move |_, _| Err(is_over()))?;
+            lua.set_global_hook(triggers(1), move |_, _| Err(is_over()))?;
             Err(is_over())
         })
     }

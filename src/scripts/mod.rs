@@ -5,8 +5,8 @@
 //! lies between bytes and Lua.
 //!
 //! A script keeps the core from everybody else while it runs, so it has a [`budget`] of time, and
-//! all of them together have one of memory. Each runs in a world of its own (`prelude.lua`):
-//! nothing is left behind for the next one.
+//! all of them together have one of memory. They run in a world that they cannot change
+//! (`prelude.lua`): nothing is left behind for the next one.
 //!
 //! What it does not do: `bit`, `struct` and `cmsgpack`, RESP3 within scripts, functions (FCALL).
 
@@ -32,8 +32,13 @@ const MEMORY_BYTES_MAX: usize = 48 << 20;
 /// With more than this the garbage of a script is collected when it has ended: Lua would wait until
 /// there is twice as much, which might never fit.
 const MEMORY_BYTES_KEPT: usize = 8 << 20;
+/// What a string in a table takes beside its bytes, at most.
+const STRING_HEAD_BYTES: usize = 64;
 /// By how many percent memory grows before Lua collects garbage within a script.
 const COLLECTION_PAUSE_PERCENT: i32 = 110;
+/// A string that nobody reads counts as memory, so that there is some growth to wait for. Without
+/// it Lua would go through all that it has for every few scripts.
+const BALLAST_BYTES: usize = 256 << 10;
 /// Compiled scripts that a core keeps, and bytes of their texts. Beyond that all are compiled anew.
 const COMPILED_MAX: usize = 1_000;
 const COMPILED_BYTES_MAX: usize = 2 << 20;
@@ -49,8 +54,8 @@ pub struct Scripts {
 #[derive(Debug)]
 struct Machine {
     lua: Lua,
-    /// Makes the world of a run.
-    make_world: Function,
+    /// The global variables of scripts.
+    world: Table,
     /// Runs a script: returns whether it came to its end, and its result or error.
     guard: Function,
     budget: Budget,
@@ -68,6 +73,14 @@ pub struct Given<'a> {
     pub arguments: &'a [&'a [u8]],
     /// The protocol that the reply is for.
     pub version: Version,
+}
+
+impl Given<'_> {
+    /// Whether Lua has room for it in any case, with what [`Scripts::tidy_up`] leaves.
+    fn is_small(&self) -> bool {
+        let words = self.keys.iter().chain(self.arguments);
+        words.map(|word| word.len() + STRING_HEAD_BYTES).sum::<usize>() <= MEMORY_BYTES_KEPT
+    }
 }
 
 impl Scripts {
@@ -95,19 +108,18 @@ impl Scripts {
         let machine = self.machine()?;
         let lua = &machine.lua;
         let reply = lua.scope(|scope| {
-            let invoke = scope.create_function_mut(move |lua, words: Variadic<Value>| {
-                let request = match request_of(&words) {
-                    Some(request) => request,
-                    None => return error_table(lua, WRONG_WORDS),
-                };
-                to_lua(lua, &call(&request))
-            })?;
-            let keys = strings(lua, given.keys)?;
-            let arguments = strings(lua, given.arguments)?;
-            let world: Table = machine.make_world.call((invoke, keys, arguments))?;
-            function.set_environment(world)?;
+            let invoke = move |lua: &Lua, words: Variadic<Value>| match request_of(&words) {
+                Some(request) => to_lua(lua, &call(&request)),
+                None => error_table(lua, WRONG_WORDS),
+            };
+            // Under a limit every value is made by a protected call of its own.
+            lua.set_memory_limit(if given.is_small() { 0 } else { MEMORY_BYTES_MAX })?;
+            let invoke = scope.create_function_mut(invoke);
+            let (keys, arguments) = (strings(lua, given.keys), strings(lua, given.arguments));
+            lua.set_memory_limit(MEMORY_BYTES_MAX)?;
+            let run = (function, invoke?, keys?, arguments?);
             machine.budget.begin(lua, time)?;
-            let outcome = machine.guard.call::<(bool, Value)>(function);
+            let outcome = machine.guard.call::<(bool, Value)>(run);
             lua.remove_hook();
             let (has_ended, value) = outcome?;
             if !has_ended {
@@ -143,6 +155,7 @@ impl Scripts {
         }
         let chunk = machine.lua.load(text).set_name("=user_script").set_mode(ChunkMode::Text);
         let function = chunk
+            .set_environment(machine.world.clone())
             .into_function()
             .map_err(|error| format!("ERR Error compiling script (new function): {error}"))?;
         let bytes = machine.compiled_bytes + text.len();
@@ -164,6 +177,7 @@ impl Scripts {
     }
 }
 
+const USUAL_REQUEST_BYTES: usize = 256;
 const WRONG_WORDS: &str = "ERR Lua redis lib command arguments must be strings or integers";
 
 impl Machine {
@@ -173,6 +187,7 @@ impl Machine {
         lua.set_memory_limit(MEMORY_BYTES_MAX)?;
         let pause = GcIncParams::default().pause(COLLECTION_PAUSE_PERCENT);
         lua.gc_set_mode(GcMode::Incremental(pause));
+        lua.set_named_registry_value("ballast", lua.create_string(vec![0; BALLAST_BYTES])?)?;
         let cjson = lua.create_table()?;
         let budget = Budget::default();
         let timed = budget.clone();
@@ -200,33 +215,33 @@ impl Machine {
         };
         host.set("charge", lua.create_function(charge)?)?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=prelude");
-        let (make_world, guard) = prelude.call(host)?;
+        let (world, guard) = prelude.call(host)?;
         let compiled = HashMap::new();
-        Ok(Machine { lua, make_world, guard, budget, compiled, compiled_bytes: 0 })
+        Ok(Machine { lua, world, guard, budget, compiled, compiled_bytes: 0 })
     }
 }
 
 /// A table of strings.
 fn strings(lua: &Lua, texts: &[&[u8]]) -> mlua::Result<mlua::Table> {
-    let table = lua.create_table()?;
-    for text in texts {
-        table.raw_push(lua.create_string(text)?)?;
+    let table = lua.create_table_with_capacity(texts.len(), 0)?;
+    for (place, text) in (1..).zip(texts) {
+        table.raw_seti(place, lua.create_string(text)?)?;
     }
     Ok(table)
 }
 
 /// The request in RESP that the words of `redis.call` make.
 fn request_of(words: &[Value]) -> Option<Vec<u8>> {
-    let word = |value: &Value| match value {
-        Value::String(text) => Some(text.as_bytes().to_vec()),
-        Value::Integer(number) => Some(number.to_string().into_bytes()),
-        Value::Number(number) => Some(format!("{number}").into_bytes()),
-        _ => None,
-    };
-    let words: Vec<Vec<u8>> = words.iter().map(word).collect::<Option<_>>()?;
-    let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-    let mut request = Vec::new();
-    encode::request(&mut request, &words);
+    let mut request = Vec::with_capacity(USUAL_REQUEST_BYTES);
+    encode::array(&mut request, words.len());
+    for word in words {
+        match word {
+            Value::String(text) => encode::bulk(&mut request, &text.as_bytes()),
+            Value::Integer(number) => encode::bulk(&mut request, number.to_string().as_bytes()),
+            Value::Number(number) => encode::bulk(&mut request, number.to_string().as_bytes()),
+            _ => return None,
+        }
+    }
     (!words.is_empty()).then_some(request)
 }
 

@@ -1,15 +1,25 @@
 -- What scripts find around them: the parts of Lua's library that cannot reach beyond a script, and
--- a world of its own for each run. Whoever loads this gets a function that makes such worlds, and
--- one that runs a script and returns its error like a value.
+-- nothing that a former script has left. Whoever loads this gets their world, which they can name
+-- the parts of and never get hold of, and a function that runs one and returns its error like a
+-- value.
 
 local host = ...
 
+local is_sealed = {}
+
+local function refuse() error("Attempt to modify a readonly table", 2) end
+
 local function sealed(library)
-  return setmetatable({}, {
-    __index = library,
-    __newindex = function() error("Attempt to modify a readonly table", 2) end,
-    __metatable = false,
-  })
+  local proxy = setmetatable({}, { __index = library, __newindex = refuse, __metatable = false })
+  is_sealed[proxy] = true
+  return proxy
+end
+
+-- Of what scripts have, it alone adds to a table without asking its metatable.
+local insert = table.insert
+function table.insert(list, ...)
+  if is_sealed[list] then refuse() end
+  return insert(list, ...)
 end
 
 -- No instruction of Lua ends while these search.
@@ -29,15 +39,38 @@ function string.rep(text, times) return text == "" and "" or repeated(text, time
 -- Strings find their methods here, which every script could exchange for all others.
 getmetatable("").__metatable = false
 
+-- Carries out a command for the script that runs.
+local invoke
+
+local function nothing() end
+
+local redis = {
+  sha1hex = host.sha1hex,
+  log = nothing, LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
+  set_repl = nothing, REPL_ALL = 3, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_NONE = 0,
+}
+function redis.pcall(...) return invoke(...) end
+function redis.call(...)
+  local outcome = invoke(...)
+  if type(outcome) == "table" and outcome.err then error(outcome, 0) end
+  return outcome
+end
+function redis.error_reply(text)
+  if not string.find(text, "^%-?%u+ ") then text = "ERR " .. text end
+  return { err = (string.gsub(text, "^%-", "")) }
+end
+function redis.status_reply(text) return { ok = text } end
+function redis.replicate_commands() return true end
+
 local base = {
   assert = assert, error = error, ipairs = ipairs, next = next, pairs = pairs, pcall = pcall,
   rawequal = rawequal, rawget = rawget, select = select, setmetatable = setmetatable,
   getmetatable = getmetatable, tonumber = tonumber, tostring = tostring, type = type,
   unpack = unpack, xpcall = xpcall, _VERSION = _VERSION,
   math = sealed(math), string = sealed(string), table = sealed(table), cjson = sealed(host.cjson),
+  redis = sealed(redis),
 }
-
-local function nothing() end
+base.server = base.redis
 
 local function no_global(_, name)
   error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
@@ -49,26 +82,20 @@ end
 
 setmetatable(base, { __index = no_global })
 
-local function make_world(invoke, keys, arguments)
-  local redis = {
-    pcall = invoke,
-    sha1hex = host.sha1hex,
-    log = nothing, LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
-    set_repl = nothing, REPL_ALL = 3, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_NONE = 0,
-  }
-  function redis.call(...)
-    local outcome = invoke(...)
-    if type(outcome) == "table" and outcome.err then error(outcome, 0) end
-    return outcome
-  end
-  function redis.error_reply(text)
-    if not string.find(text, "^%-?%u+ ") then text = "ERR " .. text end
-    return { err = (string.gsub(text, "^%-", "")) }
-  end
-  function redis.status_reply(text) return { ok = text } end
-  function redis.replicate_commands() return true end
-  local world = { KEYS = keys, ARGV = arguments, redis = redis, server = redis }
-  return setmetatable(world, { __index = base, __newindex = no_new_global, __metatable = false })
+local world = setmetatable({}, { __index = base, __newindex = no_new_global, __metatable = false })
+
+local function provide(keys, arguments)
+  rawset(world, "KEYS", keys)
+  rawset(world, "ARGV", arguments)
 end
 
-return make_world, function(script) return pcall(script) end
+local function run(script, invoke_for_it, keys, arguments)
+  invoke = invoke_for_it
+  provide(keys, arguments)
+  local has_ended, value = pcall(script)
+  -- They may be large.
+  provide(false, false)
+  return has_ended, value
+end
+
+return world, run

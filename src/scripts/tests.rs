@@ -24,6 +24,8 @@ fn values_change_between_lua_and_resp_as_in_redis() {
     let mut scripts = unhurried();
     for (text, reply) in [
         ("return string.rep('', 2147483647)", "$0  "),
+        ("local t = {} table.insert(t, 2) table.insert(t, 1, 1) return t", "*2 :1 :2 "),
+        ("ARGV = {7} return ARGV", "*1 :7 "),
         ("return 3.99", ":3 "),
         ("return -7", ":-7 "),
         ("return 'a\\0b'", "$3 a\0b "),
@@ -125,6 +127,11 @@ fn nothing_is_left_behind_for_the_next_script() {
     for text in [
         "KEYS[1] = 'other' KEYS = nil redis.call = nil",
         "getmetatable('').__index.upper = nil",
+        "redis = nil",
+        "server.call = nil",
+        "KEYS = nil ARGV = nil error('early')",
+        "table.insert(math, 'left')",
+        "table.insert(redis, 7, 'left')",
         "setmetatable(string, {})",
         "rawset(string, 'upper', nil)",
         "setfenv(1, {})",
@@ -133,6 +140,8 @@ fn nothing_is_left_behind_for_the_next_script() {
         "coroutine.wrap(function() end)()",
     ] {
         drop(run(&mut scripts, text));
+        let left = run(&mut scripts, "return next(math) or next(redis)");
+        assert_eq!(left.as_deref(), Ok("$-1 "), "after {text}");
         let still =
             "return {KEYS[1], redis.call('x', ':1\\r\\n'), ('a'):upper(), string.upper('b')}";
         assert_eq!(
@@ -159,6 +168,21 @@ fn a_script_that_takes_much_memory_leaves_enough_for_the_others() {
             assert!(run(&mut scripts, &text).is_ok(), "round {round}, {number}");
         }
     }
+}
+
+#[test]
+fn arguments_count_as_memory_while_their_script_runs_and_no_longer() {
+    let mut scripts = unhurried();
+    let mut length_of = |bytes| {
+        let (text, argument) = (b"return #ARGV[1]", vec![0; bytes]);
+        let given = Given { keys: &[], arguments: &[&argument], version: Version::Resp2 };
+        let reply = scripts.run((digest_of(text), text), given, |_| Vec::new());
+        let machine = scripts.machine.as_ref().expect("the machine is kept");
+        assert!(machine.lua.used_memory() < MEMORY_BYTES_KEPT);
+        reply
+    };
+    assert_eq!(length_of(10_000_000), Ok(b":10000000\r\n".to_vec()));
+    assert!(length_of(MEMORY_BYTES_MAX).expect_err("too much").contains("memory"));
 }
 
 #[test]

@@ -8,6 +8,9 @@ use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 
+/// For so long a reading of processor time does for further deadlines.
+const READING_AGE_MAX: Duration = Duration::from_millis(1);
+
 /// The limits of a core.
 #[derive(Clone, Copy, Debug)]
 pub struct TimeLimits {
@@ -36,12 +39,29 @@ pub struct ProcessorDeadline {
     at: Duration,
     /// It cannot have passed before this.
     earliest: Instant,
+    /// When the processor time was read that it goes by, and what it was.
+    reading: (Instant, Duration),
 }
 
 impl ProcessorDeadline {
     /// Passes when the thread has run for another `span`.
     pub fn after(span: Duration) -> Self {
-        ProcessorDeadline { at: processor_time() + span, earliest: Instant::now() + span }
+        let (now, spent) = (Instant::now(), processor_time());
+        ProcessorDeadline { at: spent + span, earliest: now + span, reading: (now, spent) }
+    }
+
+    /// The same, or up to a millisecond later, with one system call for many.
+    pub fn renewed(self, span: Duration) -> Self {
+        self.renewed_at(Instant::now(), span)
+    }
+
+    fn renewed_at(self, now: Instant, span: Duration) -> Self {
+        let (read_at, spent) = self.reading;
+        let age = now - read_at;
+        if age > READING_AGE_MAX {
+            return ProcessorDeadline::after(span);
+        }
+        ProcessorDeadline { at: spent + age + span, earliest: now + span, ..self }
     }
 
     /// Whether the thread has run for that long.
@@ -64,6 +84,16 @@ fn processor_time() -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_renewed_deadline_leaves_the_whole_span_and_not_the_time_of_a_pause_besides() {
+        let (span, hour) = (Duration::from_millis(50), Duration::from_secs(3_600));
+        let first = ProcessorDeadline::after(span);
+        let soon = first.renewed_at(first.reading.0 + READING_AGE_MAX, span);
+        assert_eq!(soon.at, first.at + READING_AGE_MAX);
+        let late = first.renewed_at(first.reading.0 + hour, span);
+        assert!(late.at <= processor_time() + span);
+    }
 
     #[test]
     fn time_in_which_others_have_the_processor_does_not_count() {
