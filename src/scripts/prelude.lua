@@ -1,13 +1,15 @@
 -- What scripts find around them: the parts of Lua's library that cannot reach beyond a script, and
--- nothing that a former script has left. Whoever loads this gets their world, which they can name
--- the parts of and never get hold of, and a function that runs one and returns its error like a
--- value.
+-- nothing that a former script has left but the state of `math.random`. Whoever loads this gets
+-- their world, which they can name the parts of and never get hold of, and a function that runs one
+-- and returns its error like a value.
 
 local host = ...
 
 local is_sealed = {}
 
-local function refuse() error("Attempt to modify a readonly table", 2) end
+local READ_ONLY = "Attempt to modify a readonly table"
+
+local function refuse() error(READ_ONLY, 2) end
 
 local function sealed(library)
   local proxy = setmetatable({}, { __index = library, __newindex = refuse, __metatable = false })
@@ -15,15 +17,41 @@ local function sealed(library)
   return proxy
 end
 
--- Of what scripts have, it alone adds to a table without asking its metatable.
-local insert = table.insert
+-- More elements than there is memory for. A list with gaps can claim them, and no instruction of
+-- Lua ends while its library passes by all those places.
+local LENGTH_MAX = 2 ^ 22
+local TOO_LONG = "ERR this list is too long"
+
+for _, name in ipairs({ "remove", "sort", "foreachi" }) do
+  local pass = table[name]
+  table[name] = function(list, ...)
+    if #list > LENGTH_MAX then error(TOO_LONG, 0) end
+    return pass(list, ...)
+  end
+end
+
+local insert, select = table.insert, select
 function table.insert(list, ...)
-  if is_sealed[list] then refuse() end
+  -- Of what scripts have, it alone adds to a table without asking its metatable.
+  if is_sealed[list] then error(READ_ONLY, 2) end
+  if select("#", ...) > 1 then
+    -- What is beyond 31 bits, or no number, would be taken for a negative one.
+    local place = tonumber((...)) or 1
+    if not (place < 2 ^ 31 and #list - place <= LENGTH_MAX) then error(TOO_LONG, 0) end
+  end
   return insert(list, ...)
 end
 
+-- Lua's own calls the handler where the error arises. For the end of the time that is within the
+-- hook, and nothing would end the handler there.
+local function handled(handler, has_ended, ...)
+  if has_ended then return true, ... end
+  return false, (select(2, pcall(handler, ...)))
+end
+local function xpcall(work, handler) return handled(handler, pcall(work)) end
+
 -- No instruction of Lua ends while these search.
-for _, name in ipairs({ "find", "match", "gmatch", "gsub" }) do
+for _, name in ipairs({ "find", "match", "gmatch", "gfind", "gsub" }) do
   local search = string[name]
   string[name] = function(text, pattern, ...)
     local is_plain = name == "find" and select(2, ...)

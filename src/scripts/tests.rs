@@ -25,6 +25,9 @@ fn values_change_between_lua_and_resp_as_in_redis() {
     for (text, reply) in [
         ("return string.rep('', 2147483647)", "$0  "),
         ("local t = {} table.insert(t, 2) table.insert(t, 1, 1) return t", "*2 :1 :2 "),
+        ("local t = {3, 1, 2} table.sort(t) return {table.remove(t, 1), t}", "*2 :1 *2 :2 :3 "),
+        ("return {xpcall(function() return 2, 3 end, error)}", "*3 :1 :2 :3 "),
+        ("return {xpcall(function() error('a', 0) end, string.upper)}", "*2 $-1 $1 A "),
         ("ARGV = {7} return ARGV", "*1 :7 "),
         ("return 3.99", ":3 "),
         ("return -7", ":-7 "),
@@ -93,6 +96,10 @@ fn a_script_that_fails_says_why_in_one_line_with_a_code() {
         ),
         ("return string.find(('('):rep(4e5), '%b()')", "ERR this pattern may take too long"),
         ("return (('a'):rep(1e6)):find(('a'):rep(5e5) .. 'b', 1, true)", "this pattern may take"),
+        ("return string.gfind(('a'):rep(1e5), '.-x')", "ERR this pattern may take too long"),
+        ("table.insert({}, -5e6, 1)", "ERR this list is too long"),
+        ("table.insert({}, 2 ^ 32 - 5e6, 1)", "ERR this list is too long"),
+        ("local t = {} for i = 23, 0, -1 do t[2 ^ i] = 1 end table.remove(t, 1)", "is too long"),
         ("return string.gsub(('a'):rep(1e5), '.-x', '')", "ERR this pattern may take too long"),
     ] {
         let error = run(&mut scripts, text).expect_err(text);
@@ -107,6 +114,7 @@ fn a_script_that_never_ends_is_ended_and_the_next_one_runs() {
     let mut scripts = Scripts::default();
     for text in [
         "while true do end",
+        "local function endless() while true do end end xpcall(endless, endless)",
         "while true do pcall(function() while true do end end) end",
         "while true do redis.pcall('x', ':1\\r\\n') end",
         "while true do local s = ('x'):rep(1e6) end",
