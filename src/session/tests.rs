@@ -147,14 +147,19 @@ impl Rig {
         work(&mut self.session, &mut context)
     }
 
-    /// Lets the engine answer what it was asked, in shuffled order.
-    pub fn answer(&mut self) {
-        self.answer_calls();
+    /// Lets scripts take their next step, without letting the engine run.
+    pub fn advance_scripts(&mut self) {
         self.with_context(|session, context| {
             for finished in Rounds::advance(context) {
                 session.finish_script(finished.origin.1, &finished.reply, context.buffers);
             }
         });
+    }
+
+    /// Lets the engine answer what it was asked, in shuffled order.
+    pub fn answer(&mut self) {
+        self.answer_calls();
+        self.advance_scripts();
         let mut replies: Vec<(Reply, Option<Vec<u8>>)> =
             self.engine.run(&self.requests, self.now.wall);
         self.sent.extend(self.requests.requests());

@@ -290,3 +290,32 @@ fn a_member_left_to_chance_is_the_one_that_is_removed() {
         assert_eq!(rig.command("SCARD s"), format!(":{left}\r\n"));
     }
 }
+
+#[test]
+fn an_element_for_a_large_sketch_is_a_few_bytes_for_the_log() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    let many: String = (0..1_000).map(|number| format!(" {number}")).collect();
+    dialogue(&mut rig, &[(&format!("PFADD k{many}"), ":1"), ("EXPIRE k 9", ":1")]);
+    rig.feed(b"PFADD k another\r\n");
+    rig.answer();
+    rig.advance_scripts();
+    assert!((1..100).contains(&rig.requests.bytes_len()), "{}", rig.requests.bytes_len());
+    assert_eq!(rig.exchange(b""), b":1\r\n");
+    dialogue(&mut rig, &[("PFADD k another", ":0"), ("TTL k", ":9")]);
+}
+
+#[test]
+fn a_sketch_that_expires_on_the_way_to_its_shard_leaves_no_fragment() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    dialogue(&mut rig, &[("PFADD k", ":1"), ("PFADD k", ":0"), ("PFADD k a", ":1")]);
+    let soon = rig.now.wall.0 + 1;
+    // What is taken back was longer than what follows.
+    let failing = "EVAL \"for i = 1, 9 do redis.call('PFADD', 'k', i) end error()\" 1 k";
+    let commands = format!("{failing}\r\nPEXPIREAT k {soon}\r\nPERSIST k\r\nPFADD k b");
+    rig.feed(format!("MULTI\r\n{commands}\r\nEXEC\r\n").as_bytes());
+    rig.answer();
+    rig.advance_scripts();
+    rig.now.wall.0 = soon + 1;
+    rig.exchange(b"");
+    assert!(rig.command("PFCOUNT k").starts_with(':'));
+}

@@ -44,6 +44,13 @@ struct Entry {
     deadline: Option<Millis>,
 }
 
+fn overwritten(old: Option<&Entry>, offset: usize, part: &[u8]) -> Vec<u8> {
+    let mut value = old.map(|old| old.value.clone()).unwrap_or_default();
+    value.resize(value.len().max(offset + part.len()), 0);
+    value[offset..][..part.len()].copy_from_slice(part);
+    value
+}
+
 /// A value that comes in parts.
 struct Stage {
     key: Vec<u8>,
@@ -188,6 +195,10 @@ impl FakeEngine {
                 let number = longer.len() as u64;
                 store(longer, kept);
                 (Reply { number, ..bare(Status::Ok) }, None)
+            }
+            (Operation::Overwrite { offset, value }, old) => {
+                store(overwritten(old.as_ref(), offset as usize, value), deadline(Expiry::Keep));
+                (bare(Status::Ok), None)
             }
             (Operation::Increment { delta }, old) => {
                 let text = old.as_ref().map_or(&b"0"[..], |old| &old.value);
