@@ -319,3 +319,12 @@ fn a_sketch_that_expires_on_the_way_to_its_shard_leaves_no_fragment() {
     rig.exchange(b"");
     assert!(rig.command("PFCOUNT k").starts_with(':'));
 }
+
+#[test]
+fn a_key_that_was_removed_is_not_on_the_copy_of_the_next_round() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    for _ in 0..2 {
+        dialogue(&mut rig, &[("PFADD k a", ":1"), ("PFCOUNT k", ":1"), ("DEL k", ":1")]);
+        assert_eq!(eval(&mut rig, "return redis.call('EXISTS', KEYS[1])", &["1", "k"]), ":0\r\n");
+    }
+}
