@@ -70,7 +70,10 @@ def figures(report, cpu):
         end = second["end_s"]
     operations = max(1, operations)
     latencies, errors = report["all"], report["errors"]
+    parts = {f"{name}_{quantile}_us": part[f"{quantile}_ns"] / 1000
+             for name, part in (report["parts"] or {}).items() for quantile in ("p50", "p99")}
     return {
+        **parts,
         "throughput": report["throughput"],
         "p50_us": latencies["p50_ns"] / 1000,
         "p99_us": latencies["p99_ns"] / 1000,
@@ -127,5 +130,6 @@ def open_loop(reads, names, references, starts, options):
         peaks[name] = result["throughput"]
     rate = options.rate or max(1, int(min(peaks.values()) / 2))
     results = alternate(f"open: {rate:,}/s", names + references, starts, options,
-                        "--reads", str(reads), "--rate", str(rate), "--arrivals", "poisson")
+                        "--reads", str(reads), "--rate", str(rate), "--arrivals", "poisson",
+                        *(["--own-part"] if options.own_part else []))
     return results, peaks, rate

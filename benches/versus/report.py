@@ -8,6 +8,8 @@ import statistics
 
 SUMMARIZED = ["throughput", "p50_us", "p99_us", "p999_us", "reads_p99_us", "writes_p99_us",
               "server_cpu_us", "busiest_server_cpu_us", "loadgen_cpu_us", "late_share"]
+# The load generator's own part of latencies and the rest, where it was asked to tell them apart.
+PARTS = ["own_p50", "own_p99", "rest_p50", "rest_p99"]
 
 
 def spread(values):
@@ -18,9 +20,11 @@ def spread(values):
 def summarize(operation, results, **more):
     """A row for each contestant of an operation."""
     rows = []
+    first_turn = next(iter(results.values()))[0]
+    parts = [name for name in PARTS if f"{name}_us" in first_turn]
     for contestant, turns in results.items():
         row = {"operation": operation, **more, "contestant": contestant}
-        for name in SUMMARIZED:
+        for name in SUMMARIZED + [f"{part}_us" for part in parts]:
             row[name], row[f"{name}_low"], row[f"{name}_high"] = spread(
                 [result[name] for result in turns])
         row["errors"] = sum(result["errors"] for result in turns)
@@ -28,7 +32,7 @@ def summarize(operation, results, **more):
         rows.append(row)
     for row in rows:
         compare(row, rows[0], "ratio", "throughput")
-        for name in ("server_cpu", "busiest_server_cpu", "p50", "p99", "p999"):
+        for name in ("server_cpu", "busiest_server_cpu", "p50", "p99", "p999", *parts):
             compare(row, rows[0], f"{name}_ratio", f"{name}_us")
         # What does nothing with a request but answer it, where it took part.
         for least in (other for other in rows if other["contestant"] == "echo"):
@@ -99,6 +103,14 @@ def open_loop_table(rows):
         *quantile(row, "p999"),
         decimal(row["server_cpu_us"]), ratio(row, "server_cpu_ratio"),
         decimal(row["late_share"], 0.01), str(row["errors"])] for row in rows])
+
+
+def parts_table(rows):
+    columns = ["contestant", "generator's own p50 ms", "ratio", "p99 ms", "ratio",
+               "the rest: p50 ms", "ratio", "p99 ms", "ratio"]
+    return table(columns, [
+        [row["contestant"], *(cell for part in PARTS for cell in quantile(row, part))]
+        for row in rows])
 
 
 def restarts_table(rows):

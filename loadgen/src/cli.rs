@@ -194,6 +194,10 @@ pub struct Cli {
     /// that besides the latencies: what is left of those is the network's and the generator's.
     #[arg(long)]
     pub server_times: bool,
+    /// Tell apart what part of each latency is the generator's own: how late it took the request
+    /// up, and how long the reply lay unread. It costs a little per request.
+    #[arg(long)]
+    pub own_part: bool,
     /// Write the report as JSON, - for the standard output instead of the table.
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
@@ -369,6 +373,7 @@ impl Cli {
             interval: self.interval,
             events: self.events(),
             server_times: self.server_times,
+            own_part: self.own_part,
             track_shards: self.shards || !self.events().is_empty(),
             misses: if self.trace_fill { Misses::Fill } else { Misses::Count },
             trace,

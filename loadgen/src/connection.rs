@@ -9,15 +9,16 @@
 //! is over, so that no request waits for that.
 
 use std::collections::VecDeque;
-use std::io::{self, IoSlice, Read, Write};
+use std::io::{self, IoSlice, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::{AsRawFd, RawFd};
 
 use client::Answer;
 use socket2::{Domain, Protocol, Socket, Type};
 use sockets::Transfer;
-use sockets::encryption::Encryption;
+use sockets::encryption::{Carrier, Encryption};
 
+use crate::own_part::{Stamped, ask_for_stamps};
 use crate::readiness::Readiness;
 use crate::wire::Wire;
 use crate::workload::{Kind, Workload};
@@ -44,6 +45,8 @@ pub enum Purpose {
 pub struct Flight {
     /// When it was meant to start, in nanoseconds from the start of the run.
     pub intended_ns: u64,
+    /// For how long the generator itself has held it up ([`own_part`](crate::own_part)).
+    pub own_ns: u64,
     /// Its key.
     pub key: u64,
     /// What it is for.
@@ -56,6 +59,14 @@ pub struct Flight {
     /// where the answer does not say. It is in this form because every request in flight
     /// carries it.
     pub server_time: u16,
+}
+
+impl Flight {
+    /// A request that nothing has happened to.
+    #[inline]
+    pub fn new(intended_ns: u64, key: u64, purpose: Purpose) -> Flight {
+        Flight { intended_ns, own_ns: 0, key, purpose, redirects: 0, slot: 0, server_time: 0 }
+    }
 }
 
 /// How a connection stands.
@@ -96,6 +107,17 @@ pub fn moved(outcome: Outcome) -> Result<Option<usize>, Broken> {
     }
 }
 
+fn receive(
+    carrier: &mut impl Carrier,
+    encryption: Option<&mut Encryption>,
+    buffer: &mut [u8],
+) -> Result<Option<usize>, Broken> {
+    moved(match encryption {
+        None => carrier.receive(buffer),
+        Some(encryption) => encryption.receive_to(buffer, carrier),
+    })
+}
+
 /// A connection, through all its lives.
 #[derive(Debug)]
 pub struct Connection<W> {
@@ -119,6 +141,7 @@ pub struct Connection<W> {
     /// Since when the first of them waits to be the next, or for a new connection to be made.
     pub waiting_since_ns: u64,
     stream: Option<TcpStream>,
+    is_stamped: bool,
     encryption: Option<Encryption>,
     output: Vec<u8>,
     sent: usize,
@@ -126,8 +149,9 @@ pub struct Connection<W> {
 }
 
 impl<W: Wire> Connection<W> {
-    /// A connection to be opened, which will speak like this.
-    pub fn new(endpoint: usize, wire: W) -> Connection<W> {
+    /// A connection to be opened, which will speak like this. One that `is_stamped` knows when its
+    /// replies came.
+    pub fn new(endpoint: usize, wire: W, is_stamped: bool) -> Connection<W> {
         Connection {
             endpoint,
             state: State::Closed { retry_at_ns: 0 },
@@ -139,6 +163,7 @@ impl<W: Wire> Connection<W> {
             waiting: VecDeque::new(),
             waiting_since_ns: 0,
             stream: None,
+            is_stamped,
             encryption: None,
             output: Vec::new(),
             sent: 0,
@@ -177,6 +202,9 @@ impl<W: Wire> Connection<W> {
             _ => {}
         }
         let stream = TcpStream::from(socket);
+        if self.is_stamped {
+            ask_for_stamps(&stream)?;
+        }
         readiness.register(&stream, number)?;
         (self.stream, self.encryption) = (Some(stream), encryption);
         self.state = State::Connecting { give_up_at_ns };
@@ -270,10 +298,10 @@ impl<W: Wire> Connection<W> {
     }
 
     /// The socket of a connection in use, to receive from it together with others. An encrypted
-    /// one has none.
+    /// one has none, nor has a stamped one.
     pub fn socket(&self) -> Option<RawFd> {
         let stream = self.stream.as_ref().filter(|_| self.state == State::Open)?;
-        self.encryption.is_none().then(|| stream.as_raw_fd())
+        (self.encryption.is_none() && !self.is_stamped).then(|| stream.as_raw_fd())
     }
 
     /// What is to be sent, and where, to send it together with what others have. An encrypted
@@ -312,13 +340,15 @@ impl<W: Wire> Connection<W> {
         Ok(total)
     }
 
-    /// Receives once. Returns the number of bytes in `buffer`, or none if there are none now.
-    pub fn receive(&mut self, buffer: &mut [u8]) -> Result<Option<usize>, Broken> {
-        let Some(stream) = &mut self.stream else { return Ok(None) };
-        moved(match &mut self.encryption {
-            None => Transfer::by(|| stream.read(buffer)),
-            Some(encryption) => encryption.receive_to(buffer, stream),
-        })
+    /// Receives once. Returns the number of bytes in `buffer`, or none if there are none now; and
+    /// for how many nanoseconds they lay unread, if the connection [is stamped](Self::new).
+    pub fn receive(&mut self, buffer: &mut [u8]) -> Result<(Option<usize>, u64), Broken> {
+        let Some(stream) = &mut self.stream else { return Ok((None, 0)) };
+        if !self.is_stamped {
+            return Ok((receive(stream, self.encryption.as_mut(), buffer)?, 0));
+        }
+        let mut stamped = Stamped::new(stream);
+        Ok((receive(&mut stamped, self.encryption.as_mut(), buffer)?, stamped.unread_ns()))
     }
 
     /// Takes received bytes apart. Each answer goes to `take` with its request.

@@ -21,6 +21,7 @@ pub mod hdr_log;
 mod keys;
 mod newest;
 mod options;
+mod own_part;
 mod page;
 mod plot;
 mod presets;
@@ -52,13 +53,15 @@ pub use options::{
     CONNECTIONS_MAX, KEY_DIGITS, Mode, OPEN_PIPELINE_DEFAULT, Options, PIPELINE_MAX, Pacing,
     ROWS_MAX, SPEED_MAX, THREADS_MAX, TimeToLive, Writes,
 };
+pub use own_part::Parts;
 pub use page::{Named, compare, page};
 pub use presets::Preset;
 pub use random::{Random, mix};
 pub use record::{Counts, Phase};
 pub use replay::Misses;
 pub use report::{
-    Errors, Generator, Latency, Report, SecondSummary, Setting, StageSummary, TraceSummary,
+    Errors, Generator, Latency, LatencyParts, Report, SecondSummary, Setting, StageSummary,
+    TraceSummary,
 };
 pub use run::{Error, run};
 pub use search::{BoundedBy, Outcome, SearchOptions, Trial, Verdict, search};

@@ -188,6 +188,9 @@ pub struct Options {
     /// Whether servers are asked how long requests are with them, which only the binary protocol
     /// can say.
     pub server_times: bool,
+    /// Whether the generator's own part of each latency is told apart: replies are received one
+    /// connection at a time then, which costs a little.
+    pub own_part: bool,
     /// The requests to replay, instead of requests that are drawn. Keys, sizes, reads, writes and
     /// times to live are the trace's then, and its end ends the run.
     pub trace: Option<Arc<Trace>>,
@@ -230,6 +233,7 @@ impl Options {
             events: Vec::new(),
             track_shards: false,
             server_times: false,
+            own_part: false,
             trace: None,
             misses: Misses::Count,
             stop: None,

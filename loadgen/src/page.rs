@@ -99,6 +99,7 @@ pub fn page(reports: &[Named<'_>]) -> String {
         }
     }
     figures(&mut out, reports);
+    parts(&mut out, reports);
     traces(&mut out, reports);
     for chart in [curve(reports), throughput(reports), latency(reports)] {
         out.push_str(&chart.svg());
@@ -165,6 +166,25 @@ fn figures(out: &mut String, reports: &[Named<'_>]) {
             format!("{}{ratio}", short((figure.of)(report)))
         });
         row(out, "td", &std::iter::once(title).chain(cells).collect::<Vec<String>>());
+    }
+    out.push_str("</table>\n");
+}
+
+/// The generator's own part of latencies, where it was told apart.
+fn parts(out: &mut String, reports: &[Named<'_>]) {
+    if reports.iter().all(|Named { report, .. }| report.parts.is_none()) {
+        return;
+    }
+    out.push_str("<h2>The own part of the generator, and the rest (ms)</h2>\n<table>\n");
+    row(out, "th", &["run", "part", "p50", "p90", "p99", "p99.9", "max"].map(str::to_owned));
+    for Named { name, report } in reports {
+        let Some(parts) = &report.parts else { continue };
+        for (title, part) in [("own", &parts.own), ("rest", &parts.rest)] {
+            let times = [part.p50_ns, part.p90_ns, part.p99_ns, part.p999_ns, part.max_ns];
+            let mut cells = vec![(*name).to_owned(), title.to_owned()];
+            cells.extend(times.map(|time_ns| short(ms(time_ns))));
+            row(out, "td", &cells);
+        }
     }
     out.push_str("</table>\n");
 }

@@ -14,6 +14,7 @@ use hdrhistogram::Histogram;
 use client::Class;
 use proto::memcached::server_time;
 
+use crate::own_part::Parts;
 use crate::workload::Kind;
 
 /// Longest latency told apart, in nanoseconds; longer ones count as this long. A run with a
@@ -189,6 +190,8 @@ pub struct Interval {
     pub carried: Histogram<u64>,
     /// How long requests that belong to this phase were in the server, where it says so.
     pub server: Option<Histogram<u64>>,
+    /// Their latencies in parts, where that is wanted.
+    pub parts: Option<Parts>,
     /// Counts of requests that belong to this phase, and of everything that is no request.
     pub counts: Counts,
     /// Requests in `carried`.
@@ -206,6 +209,7 @@ impl Interval {
             writes: histogram(),
             carried: histogram(),
             server: None,
+            parts: None,
             counts: Counts::default(),
             carried_done: 0,
         }
@@ -220,6 +224,9 @@ impl Interval {
         self.carried.reset();
         if let Some(server) = &mut self.server {
             server.reset();
+        }
+        if let Some(parts) = &mut self.parts {
+            parts.clear();
         }
         self.counts = Counts::default();
         self.carried_done = 0;
@@ -289,6 +296,15 @@ impl Recorder {
         if intended_ns >= self.belongs_from_ns {
             let server = self.interval.server.get_or_insert_with(histogram);
             server.saturating_record(server_time::decode(server_time).max(1));
+        }
+    }
+
+    /// So much of the latency of a request that was answered as asked was the generator's own.
+    #[inline(never)]
+    pub fn had_own_part(&mut self, own_ns: u64, intended_ns: u64, now_ns: u64) {
+        if intended_ns >= self.belongs_from_ns {
+            let parts = self.interval.parts.get_or_insert_default();
+            parts.record(now_ns.saturating_sub(intended_ns), own_ns);
         }
     }
 

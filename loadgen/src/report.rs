@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::events::Event;
 use crate::options::{Options, Pacing, ROWS_MAX};
+use crate::own_part::Parts;
 use crate::record::{Counts, Phase, histogram};
 use crate::second::{RATED_PART_MIN, Second, add, milliseconds, per_second};
 use crate::shape::Shape;
@@ -68,6 +69,15 @@ impl Latency {
             max_ns: histogram.max(),
         }
     }
+}
+
+/// Latencies in two parts. Their means add up to that of the whole; their percentiles do not.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct LatencyParts {
+    /// How late the generator took requests up, and how long their replies lay unread.
+    pub own: Latency,
+    /// What is left of each latency.
+    pub rest: Latency,
 }
 
 /// What was run.
@@ -271,6 +281,8 @@ pub struct Report {
     /// How long the servers say that requests were with them, if they were asked. Of an operation
     /// that reads and writes it has both requests.
     pub server_ns: Option<Latency>,
+    /// All requests with the generator's own part told apart, if that was wanted.
+    pub parts: Option<LatencyParts>,
     /// Part of the reads that found a value.
     pub hit_ratio: Option<f64>,
     /// The trace, if one was replayed.
@@ -308,6 +320,8 @@ pub struct Report {
     /// How long measured requests were in the servers, in nanoseconds, if those were asked.
     #[serde(skip)]
     server_histogram: Option<Histogram<u64>>,
+    #[serde(skip)]
+    part_histograms: Option<Parts>,
     #[serde(skip)]
     counts: Counts,
     #[serde(skip)]
@@ -405,6 +419,7 @@ impl Report {
             reads: Latency::default(),
             writes: Latency::default(),
             server_ns: None,
+            parts: None,
             hit_ratio: None,
             trace: TraceSummary::of(options),
             errors: Errors::default(),
@@ -422,6 +437,7 @@ impl Report {
             read_histogram: histogram(),
             write_histogram: histogram(),
             server_histogram: options.server_times.then(histogram),
+            part_histograms: options.own_part.then(Parts::default),
             counts: Counts::default(),
             late_after_ns: options.late_after.as_nanos() as u64,
             done_in_time: 0,
@@ -449,6 +465,9 @@ impl Report {
         add(&mut self.write_histogram, &second.writes);
         if let (Some(sum), Some(server)) = (&mut self.server_histogram, &second.server) {
             add(sum, server);
+        }
+        if let (Some(sum), Some(parts)) = (&mut self.part_histograms, &second.parts) {
+            sum.add(parts);
         }
         self.counts.add(&second.counts);
         if second.phase == Phase::Measured {
@@ -499,6 +518,10 @@ impl Report {
         self.reads = Latency::of(&self.read_histogram);
         self.writes = Latency::of(&self.write_histogram);
         self.server_ns = self.server_histogram.as_ref().map(Latency::of);
+        self.parts = self.part_histograms.as_ref().map(|parts| LatencyParts {
+            own: Latency::of(&parts.own),
+            rest: Latency::of(&parts.rest),
+        });
         self.hit_ratio = (counts.reads > 0).then(|| counts.hits as f64 / counts.reads as f64);
         if let Some(trace) = &mut self.trace {
             trace.count(counts);

@@ -17,6 +17,7 @@ use client::{Address, Client, ClusterMap, Protocol, Routing, fetch_map};
 use crate::etcd::{self, Streams};
 use crate::events::{Event, happen};
 use crate::options::{Mode, Options, Pacing};
+use crate::own_part::Parts;
 use crate::record::{Interval, Phase};
 use crate::report::Report;
 use crate::second::Second;
@@ -83,6 +84,7 @@ pub fn run(options: Options, progress: &mut dyn FnMut(&Second)) -> Result<Report
         let (return_to, intervals) = channel();
         for _ in 0..INTERVALS_PER_WORKER {
             let mut interval = Box::new(Interval::new(Phase::Warmup, 0));
+            interval.parts = options.own_part.then(Parts::default);
             interval.clear();
             // The receiver is right here.
             let _ = return_to.send(interval);

@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use hdrhistogram::Histogram;
 
+use crate::own_part::Parts;
 use crate::record::{Counts, Interval, Phase, histogram};
 
 /// The part of the usual length from which on an interval has a rate of its own. Where phases meet
@@ -31,6 +32,8 @@ pub struct Second {
     pub carried: Histogram<u64>,
     /// How long requests were in the server, where it says so, in nanoseconds.
     pub server: Option<Histogram<u64>>,
+    /// The latencies in the generator's own part and the rest, where that is wanted.
+    pub parts: Option<Parts>,
     /// Counts of this second.
     pub counts: Counts,
     /// Requests that the warm-up left over.
@@ -53,6 +56,7 @@ impl Second {
             writes: first.writes.clone(),
             carried: first.carried.clone(),
             server: first.server.clone(),
+            parts: first.parts.clone(),
             counts: first.counts.clone(),
             carried_done: first.carried_done,
         };
@@ -64,6 +68,9 @@ impl Second {
             add(&mut second.carried, &part.carried);
             if let Some(server) = &part.server {
                 add(second.server.get_or_insert_with(histogram), server);
+            }
+            if let Some(parts) = &part.parts {
+                second.parts.get_or_insert_default().add(parts);
             }
             second.counts.add(&part.counts);
             second.carried_done += part.carried_done;

@@ -227,8 +227,7 @@ impl InOrder {
     }
 
     fn track_own(&mut self, purpose: Purpose, now_ns: u64) {
-        let (key, redirects, slot, server_time) = (0, 0, 0, 0);
-        self.track(Flight { intended_ns: now_ns, key, purpose, redirects, slot, server_time });
+        self.track(Flight::new(now_ns, 0, purpose));
     }
 
     fn parse(

@@ -73,8 +73,10 @@ fn a_run_shows_its_password_on_every_connection_and_encrypts_all_it_says() {
             ..knowing("secret")
         };
         let (server, refused) = guarded(encryption);
-        for (pipeline, max) in [(1, 100), (16, 40_000)] {
+        for (pipeline, max, own_part) in [(1, 100, false), (16, 40_000, false), (16, 40_000, true)]
+        {
             let report = measure(Options {
+                own_part,
                 access: access.clone(),
                 prefill: true,
                 verify: true,

@@ -300,7 +300,7 @@ mod tests {
 
     fn flight(key: u64) -> Flight {
         let purpose = Purpose::Operation(Kind::Read);
-        Flight { intended_ns: 0, key, purpose, redirects: 0, slot: 0, server_time: 0 }
+        Flight::new(0, key, purpose)
     }
 
     #[test]

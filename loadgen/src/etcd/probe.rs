@@ -66,7 +66,7 @@ fn converse(
     let (mut output, mut chunk, mut answered) = (Vec::new(), [0; 4096], None);
     wire.begin(0, &mut output)?;
     let purpose = Purpose::Operation(Kind::Read);
-    let flight = Flight { intended_ns: 0, key: 0, purpose, redirects: 0, slot: 0, server_time: 0 };
+    let flight = Flight::new(0, 0, purpose);
     wire.read(flight, Bytes::from_static(b"loadgen:probe"), 0);
     loop {
         wire.gather(&mut output).map_err(broken)?;

@@ -60,6 +60,11 @@ impl Report {
                 latency_row(out, name, latency)?;
             }
         }
+        if let Some(parts) = &self.parts {
+            writeln!(out, "\nof all, the generator's own part and the rest:")?;
+            latency_row(out, "own", &parts.own)?;
+            latency_row(out, "rest", &parts.rest)?;
+        }
         if let Some(server) = self.server_ns.as_ref().filter(|times| times.count > 0) {
             writeln!(
                 out,

@@ -36,15 +36,20 @@ impl<W: Wire> Worker<W> {
     fn issue_due_to_cluster(&mut self, now_ns: u64) {
         let mut parked = self.parked();
         while let Some((start_ns, _)) = self.schedules.as_ref().and_then(Schedules::next) {
-            if start_ns > now_ns || start_ns >= self.times.end_ns || parked >= PARKED_MAX {
+            if start_ns > now_ns || start_ns >= self.times.end_ns {
+                break;
+            }
+            if parked >= PARKED_MAX {
+                self.full_until_ns = now_ns;
                 break;
             }
             if let Some(schedules) = &mut self.schedules {
                 schedules.take();
             }
-            let Some((flight, _)) = self.next_operation(start_ns) else { break };
+            let Some((mut flight, _)) = self.next_operation(start_ns) else { break };
+            flight.own_ns = self.lateness_ns(start_ns, now_ns);
             if self.route(flight, now_ns) {
-                self.sink.record.sent_late(now_ns - start_ns);
+                self.sink.record.sent_late(flight.own_ns);
             } else {
                 parked += 1;
             }

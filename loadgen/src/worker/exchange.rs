@@ -10,7 +10,7 @@ use std::time::Duration;
 use sockets::{SOCKETS_MIN, SocketRing};
 
 use super::Worker;
-use crate::connection::{Broken, Outcome, State, moved};
+use crate::connection::{Broken, Flight, Outcome, State, moved};
 use crate::readiness::Ready;
 use crate::run::Error;
 use crate::wire::Wire;
@@ -110,8 +110,8 @@ impl<W: Wire> Worker<W> {
         let Worker { connections, endpoints, exchange, sink, clock, .. } = self;
         let connection = &mut connections[ready.number];
         loop {
-            let (received, buffer) = match ahead.take() {
-                Some((outcome, share)) => (moved(outcome)?, share),
+            let ((received, unread_ns), buffer) = match ahead.take() {
+                Some((outcome, share)) => ((moved(outcome)?, 0), share),
                 None => (connection.receive(&mut exchange.buffer)?, &exchange.buffer[..]),
             };
             let Some(received) = received else { return Ok(now_ns) };
@@ -119,7 +119,7 @@ impl<W: Wire> Worker<W> {
             sink.record.counts().bytes_received += received as u64;
             let bytes = buffer.get(..received).unwrap_or_default();
             connection.answers(bytes, now_ns, |flight, answer| {
-                sink.answer(flight, answer, now_ns);
+                sink.answer(Flight { own_ns: flight.own_ns + unread_ns, ..flight }, answer, now_ns);
             })?;
             // An empty host in a redirect means the server that gave it.
             for (_, redirect) in &mut sink.redirected {

@@ -97,8 +97,13 @@ impl<W: Wire> Worker<W> {
             }
         };
         self.sink.outstanding += 1;
-        let purpose = Purpose::Operation(kind);
-        Some((Flight { intended_ns, key, purpose, redirects: 0, slot: 0, server_time: 0 }, kind))
+        Some((Flight::new(intended_ns, key, Purpose::Operation(kind)), kind))
+    }
+
+    /// By how much the generator is late with a start that was due, where requests wait for their
+    /// connections. What was due while no more could wait was held up by the servers.
+    pub(super) fn lateness_ns(&self, start_ns: u64, now_ns: u64) -> u64 {
+        if start_ns >= self.full_until_ns { now_ns - start_ns } else { 0 }
     }
 
     /// Starts what is due.
@@ -126,12 +131,13 @@ impl<W: Wire> Worker<W> {
                 continue;
             }
             schedules.take();
-            let Some((flight, kind)) = self.next_operation(start_ns) else { break };
+            let Some((mut flight, kind)) = self.next_operation(start_ns) else { break };
             let connection = &mut self.connections[index];
-            connection.push(flight, kind, &self.sink.workload, now_ns);
             if start_ns >= connection.excused_until_ns {
-                self.sink.record.sent_late(now_ns - start_ns);
+                flight.own_ns = now_ns - start_ns;
+                self.sink.record.sent_late(flight.own_ns);
             }
+            connection.push(flight, kind, &self.sink.workload, now_ns);
             self.mark_dirty(index);
         }
     }

@@ -236,6 +236,7 @@ impl<W: Wire> Worker<W> {
             shards: None,
             latest_refusal: None,
             rests: false,
+            tells_own_part: options.own_part,
         };
         let division = map.filter(|_| options.track_shards).map(Division::of);
         let mut worker = Worker {
@@ -297,7 +298,7 @@ impl<W: Wire> Worker<W> {
     fn add_connection(&mut self, endpoint: usize) {
         self.endpoints[endpoint].connections.push(self.connections.len());
         let wire = W::new(&self.options, &self.endpoints[endpoint].address);
-        self.connections.push(Connection::new(endpoint, wire));
+        self.connections.push(Connection::new(endpoint, wire, self.options.own_part));
     }
 
     /// Connects. Without a cluster every connection must succeed, so that a typing error in an

@@ -87,15 +87,16 @@ impl<W: Wire> Worker<W> {
                 self.full_until_ns = now_ns;
                 return;
             }
-            let Some((flight, _)) = self.next_operation(start_ns) else { return };
+            let Some((mut flight, _)) = self.next_operation(start_ns) else { return };
+            flight.own_ns = self.lateness_ns(start_ns, now_ns);
             let sent = if self.routes.is_some() {
                 self.route(flight, now_ns)
             } else {
                 let index = self.place_among(&flight, self.connections.len());
                 self.bind(flight, index, now_ns)
             };
-            if sent && start_ns >= self.full_until_ns {
-                self.sink.record.sent_late(now_ns - start_ns);
+            if sent {
+                self.sink.record.sent_late(flight.own_ns);
             }
         }
     }

@@ -61,6 +61,8 @@ pub(super) struct Sink {
     pub latest_refusal: Option<String>,
     /// While keys are loaded, whether nothing is sent because of such an answer.
     pub rests: bool,
+    /// Whether the generator's own part of each latency is recorded.
+    pub tells_own_part: bool,
 }
 
 impl Sink {
@@ -134,6 +136,9 @@ impl Sink {
         self.outstanding -= 1;
         self.done += 1;
         self.record.done(kind, hit, flight.intended_ns, now_ns);
+        if self.tells_own_part {
+            self.record.had_own_part(flight.own_ns, flight.intended_ns, now_ns);
+        }
         if let Some(shards) = &mut self.shards {
             shards.done(flight.slot, flight.intended_ns, now_ns);
         }
@@ -151,7 +156,7 @@ impl Sink {
             // An operation of its own, due as soon as it is known that it is needed.
             Kind::Lookup if !hit => {
                 let purpose = Purpose::Operation(Kind::Fill);
-                let fill = Flight { intended_ns: now_ns, purpose, redirects: 0, ..flight };
+                let fill = Flight { slot: flight.slot, ..Flight::new(now_ns, flight.key, purpose) };
                 self.read_to_write.push(fill);
                 self.outstanding += 1;
             }
