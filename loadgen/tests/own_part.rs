@@ -1,6 +1,5 @@
 //! The generator's own part of latencies: a pause of its own is in it, and a pause of the server
-//! never is. Pauses last at least as long as they are said to, so all bounds here hold on any
-//! machine.
+//! never is. All bounds are lower ones: on a slow machine pauses last longer, not less.
 
 mod servers;
 
