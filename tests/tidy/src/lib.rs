@@ -180,6 +180,22 @@ pub fn links(text: &str) -> Vec<(usize, String)> {
     targets
 }
 
+/// The paths that a page names in its sentences and commands, as far as they begin with one of
+/// these folders, with their lines' numbers.
+pub fn paths(text: &str, folders: &[String]) -> Vec<(usize, String)> {
+    let is_of_a_path = |letter: char| letter.is_alphanumeric() || "/._-*".contains(letter);
+    let mut paths = Vec::new();
+    for (number, line) in (1..).zip(text.lines()) {
+        for word in line.split(|letter| !is_of_a_path(letter)) {
+            let first = word.split_once('/').map(|(first, _)| first);
+            if folders.iter().any(|folder| Some(folder.as_str()) == first) {
+                paths.push((number, word.trim_end_matches('.').to_owned()));
+            }
+        }
+    }
+    paths
+}
+
 /// The rows of the first table that follows the line `after` of a Markdown page, as cells. Its
 /// head and the line under it are left out.
 pub fn table_after(text: &str, after: &str) -> Vec<Vec<String>> {
@@ -252,6 +268,13 @@ mod tests {
         let declared = "trait T {\n    fn short(&self);\n    fn next(&self) {\n    }\n}\n";
         assert!(long_functions(declared, 2).is_empty());
         assert!(long_functions("    // fn in a comment\n", 0).is_empty());
+    }
+
+    #[test]
+    fn paths_are_found_in_sentences_and_commands() {
+        let text = "See (`src/a_b.rs`), and/or src/c/.\n```\nsrc/run --out ../src/x src\n```\n";
+        let found = [(1, "src/a_b.rs"), (1, "src/c/"), (3, "src/run")];
+        assert_eq!(paths(text, &["src".to_owned()]), found.map(|(at, path)| (at, path.to_owned())));
     }
 
     #[test]

@@ -128,6 +128,21 @@ fn links_lead_somewhere() {
     });
 }
 
+#[test]
+fn the_files_and_programs_that_pages_name_exist() {
+    let root = root();
+    let entries = fs::read_dir(&root).expect("a readable directory").flatten();
+    let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
+    let folders: Vec<String> = names.filter(|name| !SKIPPED.contains(&name.as_str())).collect();
+    hold(&["md"], |_, text| {
+        // These stand for many files, or for one that a command is about to write.
+        let is_pattern = |path: &str| path.contains('*') || path.contains("DATE");
+        let gone = |(_, path): &(usize, String)| !is_pattern(path) && !root.join(path).exists();
+        let complaint = |(line, path)| format!("{line}: there is no {path}");
+        tidy::paths(text, &folders).into_iter().filter(gone).map(complaint).collect()
+    });
+}
+
 /// A promise without a test is a wish; one whose test was renamed away is a lie.
 #[test]
 fn every_promise_names_a_test_that_exists() {
