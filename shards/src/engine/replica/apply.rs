@@ -38,6 +38,10 @@ const LOG_BYTES_MAX: usize = 16 << 20;
 /// An entry has left the processor's caches by the time that it is committed. Behind so many bytes
 /// of it the processor fetches ahead by itself.
 const PREFETCHED_BYTES_MAX: usize = 4 << 10;
+/// Longer entries have commands enough to be warmed by themselves, or gain nothing by it.
+const FEW_COMMANDS_BYTES_MAX: usize = 512;
+/// About as many small commands as a store warms at once.
+const WARMED_BYTES_MAX: usize = 2_816;
 
 impl Replica {
     pub(super) fn restore(
@@ -98,15 +102,13 @@ impl Replica {
         if !self.has_to_apply() {
             return;
         }
-        if self.backlog.is_company() {
-            self.log.with_unapplied(|entries| {
-                let committed = entries.take(self.backlog.entries());
-                let readers = committed.filter_map(|entry| EntryReader::new(entry.data).ok());
-                self.store.warm_writes(readers.flat_map(|reader| reader.keys()));
-            });
-        }
         let before = self.applied.0;
+        let mut warmed = 0;
         while self.stopped.is_none() && !self.backlog.is_empty() && courier.work.may_apply() {
+            if warmed == 0 && self.backlog.entries() > 1 {
+                warmed = self.warm_company();
+            }
+            warmed = warmed.saturating_sub(1);
             if let Err(reason) = self.apply_next(now, courier) {
                 return self.stop(reason, courier);
             }
@@ -115,6 +117,27 @@ impl Replica {
             self.raw.advance_apply_to(self.applied.0.0);
             self.compact();
         }
+    }
+
+    /// Asks for what the next entries of the backlog will need, as far as they have too few
+    /// commands to do so by themselves. Returns how many those are.
+    fn warm_company(&self) -> usize {
+        let mut bytes = 0;
+        let count = self.log.with_unapplied(|entries| {
+            let company = entries.take(self.backlog.entries()).take_while(|entry| {
+                bytes += entry.data.len();
+                entry.data.len() <= FEW_COMMANDS_BYTES_MAX && bytes <= WARMED_BYTES_MAX
+            });
+            company.map(|entry| prefetch_bytes(entry.data, FEW_COMMANDS_BYTES_MAX)).count()
+        });
+        if count > 1 {
+            self.log.with_unapplied(|entries| {
+                let company = entries.take(count);
+                let readers = company.filter_map(|entry| EntryReader::new(entry.data).ok());
+                self.store.warm_writes(readers.flat_map(|reader| reader.keys()));
+            });
+        }
+        count
     }
 
     /// Applies the first entry of the backlog.

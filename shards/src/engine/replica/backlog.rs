@@ -3,7 +3,8 @@
 //! They stay in the log; here is only how far they go. A write that is applied alone misses the
 //! processor's caches several times, one miss after the other, while the leader waits for the
 //! acknowledgement of the same turn. So a follower that is sent many short entries, and that nobody
-//! reads from, applies some of them together ([`Store::warm_writes`](crate::store::Store)).
+//! reads from, applies some of them together ([`Store::warm_writes`](crate::store::Store)). That
+//! pays for entries of some dozen commands as well, which then follow each other in one store.
 //!
 //! Invariants: nothing waits for company beyond the next tick, and no change of the members waits
 //! at all. What an entry does never depends on when it is applied.
@@ -17,10 +18,10 @@ use crate::raft_log::RaftLog;
 const BYTES_MAX: usize = 1 << 20;
 /// So many entries are company enough,
 const COMPANY_ENTRIES: usize = 16;
-/// and so are this many bytes: about as many small commands as are warmed at once.
-const COMPANY_BYTES: usize = 2 << 10;
-/// Longer entries have commands enough to be warmed by themselves, or gain nothing by it.
-const SHORT_ENTRY_BYTES_MAX: usize = 512;
+/// and so are this many bytes: small commands for a tenth of a millisecond.
+const COMPANY_BYTES: usize = 32 << 10;
+/// Longer entries have commands enough by themselves, or long values, which gain nothing.
+const SHORT_ENTRY_BYTES_MAX: usize = COMPANY_BYTES / 4;
 /// Ticks for which nothing waits after somebody has read what happened to be applied (10 s).
 const READER_TICKS: u32 = 200;
 
@@ -90,11 +91,6 @@ impl Backlog {
             && self.reader_ticks == 0
     }
 
-    /// Whether there are several entries, which are worth being warmed together.
-    pub fn is_company(&self) -> bool {
-        self.entries > 1 && self.bytes < COMPANY_BYTES + SHORT_ENTRY_BYTES_MAX
-    }
-
     /// Somebody reads the store as it is, and wants it as fresh as it can be.
     pub fn note_reader(&mut self) {
         self.reader_ticks = READER_TICKS;
@@ -136,6 +132,13 @@ mod tests {
         for other in [(EntryType::EntryConfChangeV2, 9), (SHORT.0, SHORT.1 + 1)] {
             assert!(!backlog(&[SHORT, other, SHORT]).awaits_company(), "{other:?}");
         }
+    }
+
+    #[test]
+    fn the_shortest_entries_wait_for_no_more_than_a_few_others() {
+        let shortest = (EntryType::EntryNormal, 1);
+        assert!(backlog(&[shortest; COMPANY_ENTRIES - 1]).awaits_company());
+        assert!(!backlog(&[shortest; COMPANY_ENTRIES]).awaits_company());
     }
 
     #[test]
