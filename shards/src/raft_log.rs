@@ -147,6 +147,9 @@ struct State {
     /// The last entry that was cut away: index and term.
     base: (u64, u64),
     entries: VecDeque<Logged>,
+    /// An index from which on all entries have one term, and that term. raft-rs asks for the terms
+    /// of the latest entries time and again, and those have left the processor's caches.
+    latest_term: Option<(u64, u64)>,
     bytes: usize,
     applied: (u64, u64),
     /// Data of entries that raft-rs has, or may take, as stubs, and has not yet handed out to be
@@ -173,7 +176,11 @@ impl State {
                 self.bytes -= entry.bytes();
             }
         }
+        self.latest_term.take_if(|(from, _)| *from >= first);
         for entry in entries {
+            if self.latest_term.is_none_or(|(_, term)| term != entry.term) {
+                self.latest_term = Some((entry.index, entry.term));
+            }
             self.bytes += entry.bytes();
             self.entries.push_back(entry);
         }
@@ -196,6 +203,11 @@ impl State {
         }
         if index < self.base.0 {
             return Err(raft::Error::Store(StorageError::Compacted));
+        }
+        if let Some((from, term)) = self.latest_term
+            && (from..=self.last_index()).contains(&index)
+        {
+            return Ok(term);
         }
         self.entries
             .get((index - self.base.0 - 1) as usize)
@@ -390,6 +402,7 @@ impl RaftLog {
         let mut state = self.inner.state.borrow_mut();
         assert!(index.0 > state.applied.0, "a snapshot may not take the log back");
         state.entries.clear();
+        state.latest_term = None;
         state.bytes = 0;
         state.base = (index.0, term.0);
         state.applied = state.base;
@@ -563,6 +576,36 @@ mod tests {
         assert_eq!(log.last(), Index(3));
         assert_eq!(log.term_at(Index(3)), Some(Term(2)));
         assert_eq!(log.bytes(), 2 * (10 + ENTRY_OVERHEAD_BYTES));
+    }
+
+    #[test]
+    fn every_index_has_the_term_of_its_entry_whatever_was_replaced_cut_or_restored() {
+        let mut random = crate::random::SplitMix(1);
+        let mut below = |bound: u64| random.next() % bound;
+        let log = RaftLog::formed(vec![1]);
+        for step in 0..20_000 {
+            let (applied, last) = (log.applied().0.0, log.last().0);
+            let behind_applied = applied + 1 + below(last - applied + 1);
+            // Terms come again and again, as they do not in Raft: that hides no stale one.
+            match below(10) {
+                0 => log.restore(Index(behind_applied), Term(1 + below(3)), ConfState::default()),
+                1 => {
+                    log.set_applied(Index(behind_applied - 1), Term(1));
+                    log.compact(Index(last), 0);
+                }
+                _ => {
+                    let indices = behind_applied..behind_applied + 1 + below(5);
+                    let entries = indices.map(|index| entry(index, 1 + below(4) / 3));
+                    log.append(&mut entries.collect::<Vec<_>>());
+                }
+            }
+            let first = log.first_index().expect("an index");
+            for index in (first..log.last().0 + 3).map(Index) {
+                let term = log.with_entry(index, |entry| Term(entry.term));
+                assert_eq!(log.term_at(index), term, "step {step}, index {index}");
+            }
+            assert_eq!(first.checked_sub(2).and_then(|cut| log.term_at(Index(cut))), None);
+        }
     }
 
     #[test]

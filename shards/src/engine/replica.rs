@@ -563,9 +563,9 @@ impl Replica {
     }
 
     /// Lets raft-rs send snapshots, or not while all places for them are taken. The store can be
-    /// read for one at a time.
+    /// read for one at a time. Who does not lead sends none, and spares itself a look at its store.
     pub fn allow_snapshots(&self, allowed: bool) {
-        self.log.allow_snapshots(allowed && !self.is_snapshotting());
+        self.log.allow_snapshots(allowed && self.leads() && !self.is_snapshotting());
     }
 
     /// Tells raft-rs that messages to `node` were lost.
