@@ -33,6 +33,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod transfers;
+mod warming;
 mod work;
 
 pub use self::held::Held;
@@ -49,6 +50,7 @@ use self::replica::{Persisting, Replica};
 use self::router::{Parked, Router};
 use self::siblings::SiblingReads;
 use self::transfers::{Ended, Transfers};
+use self::warming::Warming;
 use self::work::Work;
 use crate::contract::{
     AdminCommand, CareCounts, CoreConfig, DiskError, Event, Input, Lane, LeaderView, Now, Outputs,
@@ -396,7 +398,9 @@ impl Core {
         holder: Option<&Bytes>,
         outputs: &mut Outputs,
     ) {
+        let mut warming = Warming::new(self, frames::shards_of(bytes));
         for message in Messages::new(bytes) {
+            warming.advance(self);
             let Ok(message) = message else { return };
             match message {
                 Message::Raft(shard, raft) => {
@@ -744,9 +748,12 @@ impl Core {
             self.allow_removal(now.monotonic);
         }
         shards.append(&mut self.dirty);
-        for shard in shards.drain(..) {
+        let mut warming = Warming::new(self, shards.iter().copied()).with_stores();
+        for &shard in &shards {
+            warming.advance(self);
             self.end_turn_of(now, shard, outputs);
         }
+        shards.clear();
         self.shards_of_turn = shards;
         self.run_recoveries(now, outputs);
         self.router.put_back(&mut self.returned);
@@ -890,8 +897,10 @@ impl Core {
         if self.journal.is_stalled() && !avoid.contains(&self.own.node) {
             avoid.push(self.own.node);
         }
-        for place in 0..self.inhabited.len() {
-            let shard = self.inhabited[place];
+        let inhabited = self.inhabited.clone();
+        let mut warming = Warming::new(self, inhabited.iter().copied()).with_stores();
+        for &shard in &inhabited {
+            warming.advance(self);
             self.tick_one(now, shard, &avoid, outputs);
             self.tick_formation(shard);
             self.tick_care(now, shard, outputs);

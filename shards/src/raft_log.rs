@@ -34,6 +34,7 @@ use crate::defect::{self, Defect};
 use crate::entry::EntryReader;
 use crate::headroom::HeadroomBuffer;
 use crate::ids::{Index, Millis, Term};
+use crate::store::{prefetch_address, prefetch_fields};
 
 /// Index and term at which every shard is formed.
 pub const FORMATION: (Index, Term) = (Index(1), Term(1));
@@ -441,6 +442,18 @@ impl RaftLog {
     /// Whether raft-rs may send snapshots from now on.
     pub fn allow_snapshots(&self, allowed: bool) {
         self.inner.snapshot_allowed.set(allowed);
+    }
+
+    /// Asks for what the log knows of itself.
+    pub fn prefetch(&self) {
+        prefetch_fields(&*self.inner);
+    }
+
+    /// Asks for the last entry, without its data, and for the places of the next two.
+    pub fn prefetch_end(&self) {
+        if let Some(last) = self.inner.state.borrow().entries.back() {
+            (0..3).for_each(|ahead| prefetch_address(std::ptr::from_ref(last).wrapping_add(ahead)));
+        }
     }
 
     /// Memory the entries take, in bytes.

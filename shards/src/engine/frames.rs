@@ -556,6 +556,16 @@ impl<'a> Messages<'a> {
     }
 }
 
+/// For each message of a frame the shard that it is about. Nothing is checked, and it may be one
+/// that does not exist: this is for who wants to look ahead.
+pub(super) fn shards_of(frame: &[u8]) -> impl Iterator<Item = ShardId> + '_ {
+    let mut reader = Reader(frame);
+    std::iter::from_fn(move || {
+        let (_kind, length) = (reader.u8()?, reader.u32()?);
+        Some(ShardId(Reader(reader.take(length as usize)?).u16().unwrap_or(u16::MAX)))
+    })
+}
+
 impl<'a> Iterator for Messages<'a> {
     type Item = Result<Message<'a>, Malformed>;
 
@@ -764,6 +774,15 @@ mod tests {
     const STANDING: Standing =
         Standing { id: ReplicaId(4), term: Term(9), wish: Wish::Replacement };
     const POINT: ReadPoint = ReadPoint { index: Index(8), term: Term(9), running: Millis(10) };
+
+    #[test]
+    fn who_looks_ahead_gets_a_shard_for_each_whole_message() {
+        let frame = sample_frame();
+        assert_eq!(shards_of(&frame).take(2).collect::<Vec<_>>(), [ShardId(1), ShardId(2)]);
+        for part in (0..=frame.len()).map(|length| &frame[..length]) {
+            assert_eq!(shards_of(part).count(), Messages::new(part).flatten().count());
+        }
+    }
 
     #[test]
     fn messages_survive_their_frame() {

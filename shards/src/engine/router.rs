@@ -261,6 +261,11 @@ impl Router {
         true
     }
 
+    /// Asks for the memory of what is known about a shard, if there is such a shard.
+    pub fn prefetch(&self, shard: ShardId) {
+        self.routes.get(usize::from(shard.0)).into_iter().for_each(crate::store::prefetch_fields);
+    }
+
     /// Whether a request may go straight to the replica on this core, if that leads.
     pub fn is_clear(&self, shard: ShardId) -> bool {
         let route = &self.routes[usize::from(shard.0)];

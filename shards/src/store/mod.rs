@@ -44,7 +44,7 @@ mod warm;
 pub use clock::ShardClock;
 pub(crate) use digest::{absorb, hash_bytes};
 pub(crate) use numbers::parse_signed;
-pub(crate) use prefetch::prefetch_bytes;
+pub(crate) use prefetch::{prefetch_address, prefetch_bytes, prefetch_fields};
 pub use scan::{SCANNED_KEYS_MAX, scanned_keys};
 pub use scrub::ScrubProgress;
 pub use snapshot::{RestoreError, Restorer, SnapshotProgress};

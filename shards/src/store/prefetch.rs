@@ -12,15 +12,35 @@ pub const LINE_BYTES: usize = 64;
 /// Asks for the cache line that `value` begins on.
 #[inline]
 pub fn prefetch<T: Copy>(value: &T) {
+    prefetch_address(value);
+    #[cfg(not(target_arch = "x86_64"))]
+    std::hint::black_box(*value);
+}
+
+/// Asks for the cache line at an address, where nothing need lie yet. Without a hint it does
+/// nothing.
+#[inline]
+pub fn prefetch_address<T>(address: *const T) {
     #[cfg(target_arch = "x86_64")]
     {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-        // SAFETY: it is a hint, which reads nothing that a program could see and cannot fail. All
-        // processors of this architecture have it.
-        unsafe { _mm_prefetch::<_MM_HINT_T0>(std::ptr::from_ref(value).cast()) }
+        // SAFETY: it is a hint, which reads nothing that a program could see and cannot fail, at
+        // any address. All processors of this architecture have it.
+        unsafe { _mm_prefetch::<_MM_HINT_T0>(address.cast()) }
     }
     #[cfg(not(target_arch = "x86_64"))]
-    std::hint::black_box(*value);
+    let _ = address;
+}
+
+/// Asks for all fields of a value, and not for what they lead to. Without a hint it does nothing.
+#[inline]
+pub fn prefetch_fields<T>(value: &T) {
+    let start = std::ptr::from_ref(value).cast::<u8>();
+    for offset in (0..size_of::<T>()).step_by(LINE_BYTES) {
+        prefetch_address(start.wrapping_add(offset));
+    }
+    // It need not begin where a line does.
+    prefetch_address(start.wrapping_add(size_of::<T>().saturating_sub(1)));
 }
 
 /// Asks for the first `bytes_max` of some bytes, where each step through them depends on the last.

@@ -1,0 +1,79 @@
+//! Asking for the memory of the replicas that come next, in a frame, a turn or a tick.
+//!
+//! A core with many replicas has lost each from the processor's caches by the time that it comes
+//! back to it, and finds its parts one miss after the other: the home, the replica, its log, the
+//! end of that. So while one is dealt with, the four behind it are each brought a step nearer
+//! (software pipelining: S. Chen et al., "Improving hash join performance through prefetching",
+//! 2004). What a store does for keys is in `store/warm.rs`.
+//!
+//! Invariant: nothing is changed, and nothing but time depends on what is asked for.
+
+use super::Core;
+use super::homes::Member;
+use super::replica::Replica;
+use crate::ids::ShardId;
+use crate::store::prefetch_fields;
+
+/// Fewer replicas stay in the caches: with 12 it gained nothing.
+const REPLICAS_MIN: usize = 16;
+/// Steps from a shard's number to the end of its log.
+const STEPS: usize = 4;
+
+/// Runs ahead of somebody who goes through shards.
+pub(super) struct Warming<S> {
+    /// Those that nothing was asked for yet; `None` where it is not worth while.
+    shards: Option<S>,
+    /// Those that are on their way, the next one first.
+    window: [Option<ShardId>; STEPS],
+    has_begun: bool,
+    wants_stores: bool,
+}
+
+impl<S: Iterator<Item = ShardId>> Warming<S> {
+    /// For who will go through `shards`, which need not exist.
+    pub fn new(core: &Core, shards: S) -> Self {
+        let shards = (core.inhabited.len() >= REPLICAS_MIN).then_some(shards);
+        Warming { shards, window: [None; STEPS], has_begun: false, wants_stores: false }
+    }
+
+    /// Asks for the stores of leaders as well. Followers mostly put applying off.
+    pub fn with_stores(self) -> Self {
+        Warming { wants_stores: true, ..self }
+    }
+
+    /// To be called before each shard is dealt with.
+    #[inline]
+    pub fn advance(&mut self, core: &Core) {
+        if self.shards.is_some() {
+            let steps = if std::mem::replace(&mut self.has_begun, true) { 1 } else { STEPS + 1 };
+            (0..steps).for_each(|_| self.step(core));
+        }
+    }
+
+    fn step(&mut self, core: &Core) {
+        let [_, first, second, third] = self.window;
+        let fourth = self.shards.as_mut().and_then(Iterator::next);
+        self.window = [first, second, third, fourth];
+        if let Some(shard) = fourth {
+            core.homes.get(usize::from(shard.0)).into_iter().for_each(prefetch_fields);
+            core.router.prefetch(shard);
+        }
+        if let Some(replica) = replica_of(core, first) {
+            replica.log().prefetch_end();
+        }
+        if let Some(replica) = replica_of(core, second) {
+            if self.wants_stores && replica.leads() {
+                prefetch_fields(replica.store());
+            }
+            replica.prefetch_parts();
+        }
+        replica_of(core, third).into_iter().for_each(prefetch_fields);
+    }
+}
+
+fn replica_of(core: &Core, shard: Option<ShardId>) -> Option<&Replica> {
+    match &core.homes.get(usize::from(shard?.0))?.as_ref()?.member {
+        Member::Replica(replica) => Some(replica),
+        Member::Outsider(_) => None,
+    }
+}
