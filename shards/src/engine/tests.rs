@@ -53,6 +53,23 @@ fn the_core_that_a_leader_tells_of_its_office_tells_its_siblings_once() {
     }
 }
 
+#[test]
+fn a_core_with_many_replicas_passes_over_messages_about_shards_that_do_not_exist() {
+    let (mut engine, now) = lone_leader_of(64);
+    let mut frame = FrameBuilder::default();
+    for shard in [0, 64, 63, u16::MAX, 1, 65, 2] {
+        frame.raft(ShardId(shard), &raft::eraftpb::Message::default());
+    }
+    let (bytes, _) = frame.take(Vec::new());
+    let from = Address { node: NodeId(2), core: CoreIndex(0) };
+    let (leaders, mut outputs) = (engine.leaders().to_vec(), Outputs::default());
+    for length in 0..=bytes.len() {
+        engine.step(now, Input::Frame { from, bytes: &bytes[..length] }, &mut outputs);
+        engine.step(now, Input::EndOfTurn, &mut outputs);
+    }
+    assert_eq!(engine.leaders(), leaders);
+}
+
 /// A core that is alone, once it leads its only shard, and its time.
 fn lone_leader() -> (Core, Now) {
     lone_leader_of(1)
