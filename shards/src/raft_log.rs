@@ -149,8 +149,9 @@ struct State {
     base: (u64, u64),
     entries: VecDeque<Logged>,
     /// An index from which on all entries have one term, and that term. raft-rs asks for the terms
-    /// of the latest entries time and again, and those have left the processor's caches.
-    latest_term: Option<(u64, u64)>,
+    /// of the latest entries time and again, and those have left the processor's caches. It
+    /// stays true whatever entries are taken away.
+    latest_term: (u64, u64),
     bytes: usize,
     applied: (u64, u64),
     /// Data of entries that raft-rs has, or may take, as stubs, and has not yet handed out to be
@@ -177,10 +178,9 @@ impl State {
                 self.bytes -= entry.bytes();
             }
         }
-        self.latest_term.take_if(|(from, _)| *from >= first);
         for entry in entries {
-            if self.latest_term.is_none_or(|(_, term)| term != entry.term) {
-                self.latest_term = Some((entry.index, entry.term));
+            if entry.term != self.latest_term.1 {
+                self.latest_term = (entry.index, entry.term);
             }
             self.bytes += entry.bytes();
             self.entries.push_back(entry);
@@ -205,9 +205,8 @@ impl State {
         if index < self.base.0 {
             return Err(raft::Error::Store(StorageError::Compacted));
         }
-        if let Some((from, term)) = self.latest_term
-            && (from..=self.last_index()).contains(&index)
-        {
+        let (from, term) = self.latest_term;
+        if (from..=self.last_index()).contains(&index) {
             return Ok(term);
         }
         self.entries
@@ -403,7 +402,6 @@ impl RaftLog {
         let mut state = self.inner.state.borrow_mut();
         assert!(index.0 > state.applied.0, "a snapshot may not take the log back");
         state.entries.clear();
-        state.latest_term = None;
         state.bytes = 0;
         state.base = (index.0, term.0);
         state.applied = state.base;
