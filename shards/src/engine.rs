@@ -5,9 +5,6 @@
 //! pass over the replicas that have something to do, then one frame per destination. The log is
 //! written at [`Input::WriteLog`], for one turn or for a few. What must not be added here: clocks,
 //! allocation per request, anything that visits every shard in every turn (ticks do, turns do not).
-//!
-//! A tick is due one full tick after the last one was *delivered*: after a pause the engine ticks
-//! once, never in a burst, so that a stalled process does not depose anybody on waking up.
 
 mod care;
 mod checkpoint;
@@ -32,11 +29,14 @@ mod siblings;
 mod status;
 #[cfg(test)]
 mod tests;
+mod ticks;
 mod transfers;
 mod warming;
 mod work;
 
 pub use self::held::Held;
+
+use std::rc::Rc;
 
 use bytes::Bytes;
 
@@ -56,7 +56,6 @@ use crate::contract::{
     AdminCommand, CareCounts, CoreConfig, DiskError, Event, Input, Lane, LeaderView, Now, Outputs,
     ReadCounts,
 };
-use crate::defect::{self, Defect};
 use crate::entry::EntryBuilder;
 use crate::ids::{Address, CoreIndex, Nanos, NodeId, ShardId};
 use crate::random::SplitMix;
@@ -68,11 +67,6 @@ use crate::wal::Recovered;
 
 /// Ticks between two announcements of a core's leaderships to nodes without a replica (1 s).
 const ANNOUNCE_TICKS: u32 = 20;
-/// Ticks for which a node that said it was about to stop gets no leaderships (10 s). Stopping takes
-/// less; if it has not stopped by then, it hands over what it gets.
-const DRAINING_TICKS_MAX: u32 = 200;
-/// Ticks for which a newcomer asks to be taken in without hearing of the shard (2 s).
-const FORSAKEN_TICKS: u32 = 40;
 
 /// Who waits for the outcome of a command. With a tag of two bytes, tokens would be copied in other
 /// pieces than they were written in, for which a processor waits: 3 % of the time of a small SET.
@@ -111,7 +105,7 @@ pub struct Core {
     homes: Vec<Option<Home>>,
     /// The shards that have one of them. What is done per tick is done for these: a core has a few
     /// of the cluster's shards, and the more cores there are, the fewer.
-    inhabited: Vec<ShardId>,
+    inhabited: Rc<[ShardId]>,
     leaders: Vec<LeaderView>,
     router: Router,
     outbox: Outbox,
@@ -674,29 +668,15 @@ impl Core {
 
     fn take_persisted(&mut self, persisted: Persisting, outputs: &mut Outputs) {
         let shard = persisted.shard;
-        let Some(Some(Home { member: Member::Replica(replica), .. })) =
-            self.homes.get_mut(usize::from(shard.0))
-        else {
-            return;
-        };
-        if replica.id() != persisted.id {
-            return;
-        }
-        let mut courier = Courier {
-            outbox: &mut self.outbox,
-            replies: &mut outputs.replies,
-            events: &mut outputs.events,
-            watched: &mut outputs.watched,
-            returned: &mut self.returned,
-            transfers: &mut self.transfers,
-            refusals: &mut self.refusals,
-            counts: &mut self.counts,
-            care: &mut self.care,
-            work: &mut self.work,
-        };
-        replica.persisted(persisted, &mut courier);
-        // Mostly a follower has said all there is to say, and a leader waits for a follower.
-        if replica.has_ready() {
+        let has_more = self.with_replica(shard, outputs, |replica, courier| {
+            if replica.id() != persisted.id {
+                return false;
+            }
+            replica.persisted(persisted, courier);
+            // Mostly a follower has said all there is to say, and a leader waits for a follower.
+            replica.has_ready()
+        });
+        if has_more == Some(true) {
             self.mark_dirty(shard);
         }
     }
@@ -731,15 +711,7 @@ impl Core {
     }
 
     fn end_turn(&mut self, now: Now, outputs: &mut Outputs) {
-        let next_tick = *self.next_tick.get_or_insert(now.monotonic);
-        if now.monotonic >= next_tick {
-            self.tick(now, outputs);
-            let delivered = match defect::is(Defect::TickBurst) {
-                true => next_tick,
-                false => now.monotonic,
-            };
-            self.next_tick = Some(Nanos(delivered.0 + self.config.tick.0));
-        }
+        self.tick_when_due(now, outputs);
         self.scrub(now, outputs);
         self.stir(outputs);
         let mut shards = std::mem::take(&mut self.shards_of_turn);
@@ -871,126 +843,6 @@ impl Core {
                         frame.leaders(std::iter::once((shard, view)));
                     }
                 }
-            }
-        }
-    }
-
-    /// A node that stopped comes back without its intention. Its link says so, but its last words
-    /// may arrive after that.
-    fn forget_drained(&mut self) {
-        let ticks = self.ticks;
-        self.draining_since.retain(|&(node, since)| {
-            let is_recent = ticks.wrapping_sub(since) < DRAINING_TICKS_MAX;
-            if !is_recent {
-                self.draining.retain(|&draining| draining != node);
-            }
-            is_recent
-        });
-    }
-
-    /// One tick of every replica on this core.
-    fn tick(&mut self, now: Now, outputs: &mut Outputs) {
-        self.ticks = self.ticks.wrapping_add(1);
-        // A core whose disk does not answer leads no better than one that is about to stop.
-        self.forget_drained();
-        let mut avoid = self.draining.clone();
-        if self.journal.is_stalled() && !avoid.contains(&self.own.node) {
-            avoid.push(self.own.node);
-        }
-        let inhabited = self.inhabited.clone();
-        let mut warming = Warming::new(self, inhabited.iter().copied()).with_stores();
-        for &shard in &inhabited {
-            warming.advance(self);
-            self.tick_one(now, shard, &avoid, outputs);
-            self.tick_formation(shard);
-            self.tick_care(now, shard, outputs);
-        }
-        for ended in self.transfers.tick() {
-            self.end_transfer(ended);
-        }
-        let store_bytes = self.store_bytes();
-        self.pace_scrubbing(store_bytes);
-        self.tick_journal(store_bytes);
-        self.router.tick(&self.outbox, &mut self.verdicts);
-        self.router.expire(now.monotonic, &mut self.verdicts);
-        self.siblings.expire(now.monotonic, &mut self.verdicts);
-        self.deliver_verdicts(outputs);
-        self.router.stir_all();
-        if self.ticks.is_multiple_of(ANNOUNCE_TICKS) {
-            self.announce_all();
-        }
-    }
-
-    fn tick_one(&mut self, now: Now, shard: ShardId, avoid: &[NodeId], outputs: &mut Outputs) {
-        let Some(Some(home)) = self.homes.get_mut(usize::from(shard.0)) else { return };
-        let outbox = &mut self.outbox;
-        match &mut home.member {
-            Member::Outsider(outsider) => {
-                let mut mail = Vec::new();
-                let verdict = outsider.tick(now.wall, &mut |to, message| mail.push((to, message)));
-                self.post_formation(shard, mail);
-                self.take_verdict(now, shard, verdict, outputs);
-            }
-            Member::Replica(replica) => {
-                replica.allow_snapshots(self.transfers.has_room());
-                let mut courier = Courier {
-                    outbox,
-                    replies: &mut outputs.replies,
-                    events: &mut outputs.events,
-                    watched: &mut outputs.watched,
-                    returned: &mut self.returned,
-                    transfers: &mut self.transfers,
-                    refusals: &mut self.refusals,
-                    counts: &mut self.counts,
-                    care: &mut self.care,
-                    work: &mut self.work,
-                };
-                replica.tick(now, avoid, &mut courier);
-                // Until it is a voter, a newcomer goes on asking to be taken in.
-                if self.ticks.is_multiple_of(4) && replica.wants_in() {
-                    let probe = Message::Probe(shard, home.id);
-                    for node in self.config.placement.replicas(shard) {
-                        if node != self.config.node {
-                            send_formation(&mut self.outbox, shard, node, &probe);
-                        }
-                    }
-                }
-                let is_forsaken = replica.is_untouched()
-                    && home.unheard_ticks >= FORSAKEN_TICKS
-                    && !defect::is(Defect::ForsakenForEver);
-                home.unheard_ticks = home.unheard_ticks.saturating_add(1);
-                if is_forsaken {
-                    // Whoever had the shard has lost its memory too, perhaps. This replica starts
-                    // over as if its node had restarted, under a new id, so that the shard can be
-                    // formed anew.
-                    home.start_over(&self.config, shard, &mut self.random);
-                } else {
-                    self.mark_dirty(shard);
-                }
-            }
-        }
-    }
-
-    /// What the stores on this core come to, in accounted bytes.
-    fn store_bytes(&self) -> u64 {
-        let homes =
-            self.inhabited.iter().filter_map(|shard| self.homes[usize::from(shard.0)].as_ref());
-        homes
-            .map(|home| match &home.member {
-                Member::Replica(replica) => replica.store().bytes(),
-                Member::Outsider(_) => 0,
-            })
-            .sum()
-    }
-
-    fn announce_all(&mut self) {
-        if self.config.placement.nodes().len() <= self.config.placement.replication() {
-            return;
-        }
-        for place in 0..self.inhabited.len() {
-            let shard = self.inhabited[place];
-            if self.leads(shard) {
-                self.announce(shard, self.router.view(shard));
             }
         }
     }

@@ -69,7 +69,7 @@ use crate::entry::EntryBuilder;
 use crate::ids::{Formation, Index, Nanos, NodeId, ReplicaId, ShardId, Term, Version};
 use crate::raft_log::{FORMATION, RaftLog, is_stub};
 use crate::reply::Status;
-use crate::store::{Opening, ShardClock, Store, StoreSettings};
+use crate::store::{Opening, ShardClock, Store, StoreSettings, prefetch_address, prefetch_fields};
 use crate::wal::{RecoveredReplica, Stage};
 
 /// Proposed and not yet applied bytes of one shard, at most. Beyond it entries wait to be proposed.
@@ -577,6 +577,18 @@ impl Replica {
                 self.long_messages.forget(id);
             }
         }
+    }
+
+    /// Asks for the memory that the replica's own fields lead to, and that a message or a turn
+    /// comes by.
+    pub fn prefetch_parts(&self) {
+        self.log.prefetch();
+        prefetch_address(self.silent_ticks.as_ptr());
+        prefetch_address(self.nodes.as_ptr());
+        prefetch_address(self.raw.raft.msgs.as_ptr());
+        prefetch_address(self.raw.raft.raft_log.unstable.entries.as_ptr());
+        self.proposed.front().into_iter().for_each(prefetch_fields);
+        self.gathered.front().into_iter().for_each(prefetch_fields);
     }
 
     /// One Raft tick. `avoid` lists nodes that must not be handed the leadership.

@@ -23,8 +23,8 @@ const STEPS: usize = 4;
 pub(super) struct Warming<S> {
     /// Those that nothing was asked for yet; `None` where it is not worth while.
     shards: Option<S>,
-    /// Those that are on their way, the next one first.
-    window: [Option<ShardId>; STEPS],
+    /// Those that have steps to go, the next one first.
+    window: [Option<ShardId>; STEPS - 1],
     has_begun: bool,
     wants_stores: bool,
 }
@@ -33,7 +33,7 @@ impl<S: Iterator<Item = ShardId>> Warming<S> {
     /// For who will go through `shards`, which need not exist.
     pub fn new(core: &Core, shards: S) -> Self {
         let shards = (core.inhabited.len() >= REPLICAS_MIN).then_some(shards);
-        Warming { shards, window: [None; STEPS], has_begun: false, wants_stores: false }
+        Warming { shards, window: [None; STEPS - 1], has_begun: false, wants_stores: false }
     }
 
     /// Asks for the stores of leaders as well. Followers mostly put applying off.
@@ -51,9 +51,9 @@ impl<S: Iterator<Item = ShardId>> Warming<S> {
     }
 
     fn step(&mut self, core: &Core) {
-        let [_, first, second, third] = self.window;
+        let [first, second, third] = self.window;
         let fourth = self.shards.as_mut().and_then(Iterator::next);
-        self.window = [first, second, third, fourth];
+        self.window = [second, third, fourth];
         if let Some(shard) = fourth {
             core.homes.get(usize::from(shard.0)).into_iter().for_each(prefetch_fields);
             core.router.prefetch(shard);

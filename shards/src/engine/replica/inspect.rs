@@ -9,7 +9,7 @@ use crate::engine::held::Held;
 use crate::ids::{Formation, Index, Nanos, ReplicaId, Term};
 use crate::raft_log::{EntryRef, RaftLog};
 use crate::reader::Reader;
-use crate::store::{SnapshotProgress, Store, prefetch_address, prefetch_fields};
+use crate::store::{SnapshotProgress, Store};
 use crate::wal::CheckpointHead;
 
 /// Members of a shard that a snapshot may list.
@@ -18,18 +18,6 @@ const MEMBERS_MAX: u64 = 16;
 const OPENING_BYTES_MAX: usize = 16 + 8 * MEMBERS_MAX as usize;
 
 impl Replica {
-    /// Asks for the memory that the replica's own fields lead to, and that a message or a turn
-    /// comes by.
-    pub fn prefetch_parts(&self) {
-        self.log.prefetch();
-        prefetch_address(self.silent_ticks.as_ptr());
-        prefetch_address(self.nodes.as_ptr());
-        prefetch_address(self.raw.raft.msgs.as_ptr());
-        prefetch_address(self.raw.raft.raft_log.unstable.entries.as_ptr());
-        self.proposed.front().into_iter().for_each(prefetch_fields);
-        self.gathered.front().into_iter().for_each(prefetch_fields);
-    }
-
     /// What a checkpoint at the applied index says beside the store; `None` for a replica that was
     /// not taken in.
     pub fn checkpoint_head(&self) -> Option<CheckpointHead> {

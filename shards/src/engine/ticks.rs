@@ -1,0 +1,154 @@
+//! The tick of a core: the one occasion on which it visits all of its shards.
+//!
+//! Timeouts are counted in ticks and not read from a clock, so that a request needs no timer. A
+//! tick only notes what is due; the turn that it is part of does it.
+//!
+//! Invariant: a tick is due one full tick after the last one was *delivered*. After a pause the
+//! engine ticks once, never in a burst, so that a stalled process deposes nobody on waking up.
+
+use std::rc::Rc;
+
+use super::frames::Message;
+use super::homes::{Home, Member, send_formation};
+use super::warming::Warming;
+use super::{ANNOUNCE_TICKS, Core};
+use crate::contract::{Now, Outputs};
+use crate::defect::{self, Defect};
+use crate::ids::{Nanos, NodeId, ShardId};
+
+/// Ticks for which a node that said it was about to stop gets no leaderships (10 s). Stopping takes
+/// less; if it has not stopped by then, it hands over what it gets.
+const DRAINING_TICKS_MAX: u32 = 200;
+/// Ticks for which a newcomer asks to be taken in without hearing of the shard (2 s).
+const FORSAKEN_TICKS: u32 = 40;
+/// Ticks between two requests of a newcomer to be taken in.
+const PROBE_TICKS: u32 = 4;
+
+impl Core {
+    /// Ticks if it is time to.
+    pub(super) fn tick_when_due(&mut self, now: Now, outputs: &mut Outputs) {
+        let next_tick = *self.next_tick.get_or_insert(now.monotonic);
+        if now.monotonic >= next_tick {
+            self.tick(now, outputs);
+            let delivered = match defect::is(Defect::TickBurst) {
+                true => next_tick,
+                false => now.monotonic,
+            };
+            self.next_tick = Some(Nanos(delivered.0 + self.config.tick.0));
+        }
+    }
+
+    /// One tick of every replica on this core.
+    fn tick(&mut self, now: Now, outputs: &mut Outputs) {
+        self.ticks = self.ticks.wrapping_add(1);
+        self.forget_drained();
+        let mut avoid = self.draining.clone();
+        // A core whose disk does not answer leads no better than one that is about to stop.
+        if self.journal.is_stalled() && !avoid.contains(&self.own.node) {
+            avoid.push(self.own.node);
+        }
+        let inhabited = Rc::clone(&self.inhabited);
+        let mut warming = Warming::new(self, inhabited.iter().copied()).with_stores();
+        for &shard in inhabited.iter() {
+            warming.advance(self);
+            self.tick_one(now, shard, &avoid, outputs);
+            self.tick_formation(shard);
+            self.tick_care(now, shard, outputs);
+        }
+        for ended in self.transfers.tick() {
+            self.end_transfer(ended);
+        }
+        let store_bytes = self.store_bytes();
+        self.pace_scrubbing(store_bytes);
+        self.tick_journal(store_bytes);
+        self.router.tick(&self.outbox, &mut self.verdicts);
+        self.router.expire(now.monotonic, &mut self.verdicts);
+        self.siblings.expire(now.monotonic, &mut self.verdicts);
+        self.deliver_verdicts(outputs);
+        self.router.stir_all();
+        if self.ticks.is_multiple_of(ANNOUNCE_TICKS) {
+            self.announce_all();
+        }
+    }
+
+    /// A node that stopped comes back without its intention. Its link says so, but its last words
+    /// may arrive after that.
+    fn forget_drained(&mut self) {
+        let ticks = self.ticks;
+        self.draining_since.retain(|&(node, since)| {
+            let is_recent = ticks.wrapping_sub(since) < DRAINING_TICKS_MAX;
+            if !is_recent {
+                self.draining.retain(|&draining| draining != node);
+            }
+            is_recent
+        });
+    }
+
+    fn tick_one(&mut self, now: Now, shard: ShardId, avoid: &[NodeId], outputs: &mut Outputs) {
+        let Some(Some(home)) = self.homes.get_mut(usize::from(shard.0)) else { return };
+        match &mut home.member {
+            Member::Outsider(outsider) => {
+                let mut mail = Vec::new();
+                let verdict = outsider.tick(now.wall, &mut |to, message| mail.push((to, message)));
+                self.post_formation(shard, mail);
+                self.take_verdict(now, shard, verdict, outputs);
+            }
+            Member::Replica(replica) => {
+                replica.allow_snapshots(self.transfers.has_room());
+                self.with_replica(shard, outputs, |replica, courier| {
+                    replica.tick(now, avoid, courier);
+                });
+                self.tick_admission(shard);
+            }
+        }
+    }
+
+    /// Until it is a voter, a newcomer goes on asking to be taken in.
+    fn tick_admission(&mut self, shard: ShardId) {
+        let Some(Some(home)) = self.homes.get_mut(usize::from(shard.0)) else { return };
+        let Home { member: Member::Replica(replica), id, .. } = home else { return };
+        if self.ticks.is_multiple_of(PROBE_TICKS) && replica.wants_in() {
+            let probe = Message::Probe(shard, *id);
+            for node in self.config.placement.replicas(shard) {
+                if node != self.config.node {
+                    send_formation(&mut self.outbox, shard, node, &probe);
+                }
+            }
+        }
+        let is_forsaken = replica.is_untouched()
+            && home.unheard_ticks >= FORSAKEN_TICKS
+            && !defect::is(Defect::ForsakenForEver);
+        home.unheard_ticks = home.unheard_ticks.saturating_add(1);
+        if is_forsaken {
+            // Whoever had the shard has lost its memory too, perhaps. This replica starts over as
+            // if its node had restarted, under a new id, so that the shard can be formed anew.
+            home.start_over(&self.config, shard, &mut self.random);
+        } else {
+            self.mark_dirty(shard);
+        }
+    }
+
+    /// What the stores on this core come to, in accounted bytes.
+    pub(super) fn store_bytes(&self) -> u64 {
+        let homes =
+            self.inhabited.iter().filter_map(|shard| self.homes[usize::from(shard.0)].as_ref());
+        homes
+            .map(|home| match &home.member {
+                Member::Replica(replica) => replica.store().bytes(),
+                Member::Outsider(_) => 0,
+            })
+            .sum()
+    }
+
+    fn announce_all(&mut self) {
+        if self.config.placement.nodes().len() <= self.config.placement.replication() {
+            return;
+        }
+        for place in 0..self.inhabited.len() {
+            let shard = self.inhabited[place];
+            if self.leads(shard) {
+                self.announce(shard, self.router.view(shard));
+            }
+        }
+    }
+}
