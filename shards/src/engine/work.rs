@@ -35,6 +35,7 @@ const REMOVAL_INTERVAL: Nanos = Nanos(4_000_000);
 pub struct Work {
     units: u64,
     has_refused: bool,
+    has_spare_part: bool,
     /// Shards that were refused in this turn.
     hungry: Vec<ShardId>,
     /// Shards that have more to remove.
@@ -51,6 +52,7 @@ impl Work {
         Work {
             units: 0,
             has_refused: false,
+            has_spare_part: false,
             hungry: Vec::new(),
             removals: VecDeque::new(),
             next_removal: Nanos(0),
@@ -61,6 +63,7 @@ impl Work {
     /// A turn begins. Adds the shards that come first, as they got nothing in the last.
     pub fn begin_turn(&mut self, first: &mut Vec<ShardId>) {
         self.units = UNITS_PER_TURN;
+        self.has_spare_part = true;
         first.append(&mut self.hungry);
     }
 
@@ -69,6 +72,12 @@ impl Work {
     pub fn may_apply(&mut self) -> bool {
         self.has_refused |= self.units == 0;
         self.units > 0
+    }
+
+    /// Whether a replica may apply what could as well wait. One may in each turn; no turn is due for
+    /// the sake of the others.
+    pub fn take_spare_part(&mut self) -> bool {
+        std::mem::take(&mut self.has_spare_part)
     }
 
     /// An entry was applied: so many commands and removals, and its length in bytes.

@@ -1,17 +1,21 @@
 //! Followers apply short entries several at a time, and nobody waits for that.
 
 use shards::command::{Command, Operation};
-use shards::ids::Version;
+use shards::contract::Role;
+use shards::ids::{ShardId, Version};
 use shards::reply::Token;
 use shards::request::{ReadFrom, RequestBatch};
 
-use crate::options::MILLI;
+use crate::options::{MILLI, Options};
 use crate::removal::send;
 use crate::scenarios::{SHARD, Stage, at, quiet};
 use crate::workload::NOBODY;
 use crate::world::{Mail, TICK_NS};
 
 const FOLLOWER: u16 = 2;
+/// How long an entry waits for others until it is applied with the next that comes, or a tick.
+const WAIT_NS: u64 = 30 * MILLI;
+const DELETE: Operation<'_> = Operation::Delete { version: Version(0), return_old: false };
 
 /// Entries that a node knows to be committed and has not applied.
 fn backlog(stage: &Stage, node: u16) -> u64 {
@@ -21,8 +25,7 @@ fn backlog(stage: &Stage, node: u16) -> u64 {
 
 /// Writes a short entry, and returns the follower's backlog a millisecond later.
 fn write(stage: &mut Stage) -> u64 {
-    let delete = Operation::Delete { version: Version(0), return_old: false };
-    send(stage, SHARD, &[(b"other".to_vec(), delete)]);
+    send(stage, SHARD, &[(b"other".to_vec(), DELETE)]);
     assert_eq!(backlog(stage, 1), 0, "a client waits for the leader");
     backlog(stage, FOLLOWER)
 }
@@ -44,12 +47,54 @@ fn read(stage: &mut Stage, from: ReadFrom) {
 }
 
 #[test]
-fn a_follower_puts_off_few_entries_and_none_beyond_the_next_tick() {
+fn a_follower_puts_off_few_entries_and_none_for_long() {
     let mut stage = with_backlog();
     let committed = stage.status(FOLLOWER).expect("a replica").commit;
-    stage.pass(TICK_NS).expect("no violation");
+    stage.pass(WAIT_NS + TICK_NS).expect("no violation");
     assert!(stage.status(FOLLOWER).expect("a replica").applied >= committed);
     assert_eq!((0..200).map(|_| write(&mut stage)).max(), Some(15));
+}
+
+#[test]
+fn a_write_after_a_pause_is_applied_at_once() {
+    let mut stage = with_backlog();
+    stage.pass(WAIT_NS + 2 * TICK_NS).expect("no violation");
+    assert_eq!(write(&mut stage), 0);
+}
+
+#[test]
+fn a_tick_does_not_cut_a_wait_short() {
+    let mut stage = with_backlog();
+    let backlogs: Vec<u64> = (0..500).map(|_| write(&mut stage)).collect();
+    let before_applying = backlogs.windows(2).filter(|pair| pair[1] < pair[0]).map(|pair| pair[0]);
+    // A tick that finds nothing waiting lets the next entry go at once, which shows as no wait.
+    assert_eq!(before_applying.min(), Some(15));
+}
+
+#[test]
+fn followers_of_one_core_that_fill_at_the_same_pace_do_not_apply_in_the_same_turn() {
+    let mut stage = Stage::settled(Options { shards: 12, ..quiet() }).expect("node 1 leads");
+    let status = |stage: &Stage, node, shard| {
+        stage.world.seat(at(node)).and_then(|seat| seat.core.status(shard)).expect("a replica")
+    };
+    let is_led = |shard: &ShardId| status(&stage, 1, *shard).role == Role::Leader;
+    let shards: Vec<_> = (0..12).map(ShardId).filter(is_led).collect();
+    assert_eq!(shards.len(), 4);
+    let mut together_max = 0;
+    for _ in 0..300 {
+        let mut batch = RequestBatch::default();
+        let token = Token { connection: NOBODY, sequence: 0, part: 0 };
+        let command = Command { key: b"other", operation: DELETE };
+        shards.iter().for_each(|&shard| batch.push(shard, token, false, &command));
+        let applied = |stage: &Stage, shard| status(stage, FOLLOWER, shard).applied.0;
+        let before: Vec<_> = shards.iter().map(|&shard| applied(&stage, shard)).collect();
+        stage.world.mail(at(1), None, Mail::Requests(batch));
+        stage.pass(MILLI).expect("no violation");
+        let steps = shards.iter().zip(before).map(|(&shard, old)| applied(&stage, shard) - old);
+        together_max = together_max.max(steps.filter(|&entries| entries > 1).count());
+    }
+    // A write makes two turns there, with its entry and with the word that it is committed.
+    assert!((1..=2).contains(&together_max), "{together_max} within a millisecond");
 }
 
 #[test]

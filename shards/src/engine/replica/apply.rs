@@ -94,12 +94,13 @@ impl Replica {
                 || !self.watched.is_empty()
                 || self.proposed_bytes > 0
         };
-        !self.backlog.is_empty() && (!self.backlog.awaits_company() || is_awaited())
+        !self.backlog.is_empty() && (!self.backlog.may_wait() || is_awaited())
     }
 
     /// Applies what is committed, as far as the turn's share of work allows.
     pub(super) fn apply(&mut self, now: Now, courier: &mut Courier<'_>) {
-        if !self.has_to_apply() {
+        self.backlog.note_time(now.monotonic);
+        if !(self.has_to_apply() || self.backlog.has_company() && courier.work.take_spare_part()) {
             return;
         }
         let before = self.applied.0;

@@ -6,12 +6,16 @@
 //! reads from, applies some of them together ([`Store::warm_writes`](crate::store::Store)). That
 //! pays for entries of some dozen commands as well, which then follow each other in one store.
 //!
-//! Invariants: nothing waits for company beyond the next tick, and no change of the members waits
-//! at all. What an entry does never depends on when it is applied.
+//! Followers that apply together keep their core from hearing anybody for milliseconds. So there is
+//! no moment that is common to them: a wait ends by its own age and not with the tick, and of those
+//! that have company enough, one applies in a turn while the others gather more.
+//!
+//! Invariants: nothing waits for company longer than [`WAIT_MAX`] and a tick, and no change of the
+//! members waits at all. What an entry does never depends on when it is applied.
 
 use raft::eraftpb::EntryType;
 
-use crate::ids::Index;
+use crate::ids::{Index, Nanos};
 use crate::raft_log::RaftLog;
 
 /// Bytes that may wait to be applied. With more, nothing further is taken from raft-rs.
@@ -20,6 +24,10 @@ const BYTES_MAX: usize = 1 << 20;
 const COMPANY_ENTRIES: usize = 16;
 /// and so are this many bytes: small commands for a tenth of a millisecond.
 const COMPANY_BYTES: usize = 32 << 10;
+/// So many times enough is applied whatever else the turn has done.
+const COMPANIES_MAX: usize = 2;
+/// What has waited so long is applied when the replica next has a turn.
+const WAIT_MAX: Nanos = Nanos(30_000_000);
 /// Longer entries have commands enough by themselves, or long values, which gain nothing.
 const SHORT_ENTRY_BYTES_MAX: usize = COMPANY_BYTES / 4;
 /// Ticks for which nothing waits after somebody has read what happened to be applied (10 s).
@@ -31,8 +39,10 @@ pub(super) struct Backlog {
     last: Index,
     entries: usize,
     bytes: usize,
-    /// Short entries of commands in a row that have come since the last tick.
+    /// Short entries of commands in a row, without a pause and since a wait was last too long.
     streak: usize,
+    /// When the first of those that wait was found waiting.
+    waits_since: Option<Nanos>,
     reader_ticks: u32,
 }
 
@@ -80,15 +90,29 @@ impl Backlog {
     pub fn pop(&mut self, bytes: usize) {
         self.entries -= 1;
         self.bytes -= bytes;
+        self.waits_since = self.waits_since.filter(|_| !self.is_empty());
     }
 
-    /// Whether all that waits is short and has come behind another such entry within this tick, so
-    /// that more is likely to, and is too little to be worth applying.
-    pub fn awaits_company(&self) -> bool {
-        self.streak > self.entries
-            && self.entries < COMPANY_ENTRIES
-            && self.bytes < COMPANY_BYTES
-            && self.reader_ticks == 0
+    /// Ends a wait that has lasted long enough.
+    pub fn note_time(&mut self, now: Nanos) {
+        if !self.is_empty() && now.0 >= self.waits_since.get_or_insert(now).0 + WAIT_MAX.0 {
+            self.streak = 0;
+        }
+    }
+
+    /// Whether all that waits is short and has come soon behind another such entry, so that more is
+    /// likely to, and is not too much yet.
+    pub fn may_wait(&self) -> bool {
+        self.streak > self.entries && !self.has_companies(COMPANIES_MAX) && self.reader_ticks == 0
+    }
+
+    /// Whether so much waits that more would gain little.
+    pub fn has_company(&self) -> bool {
+        self.has_companies(1)
+    }
+
+    fn has_companies(&self, count: usize) -> bool {
+        self.entries >= count * COMPANY_ENTRIES || self.bytes >= count * COMPANY_BYTES
     }
 
     /// Somebody reads the store as it is, and wants it as fresh as it can be.
@@ -97,7 +121,9 @@ impl Backlog {
     }
 
     pub fn tick(&mut self) {
-        self.streak = 0;
+        if self.is_empty() {
+            self.streak = 0;
+        }
         self.reader_ticks = self.reader_ticks.saturating_sub(1);
     }
 }
@@ -117,7 +143,7 @@ mod tests {
         }
         let mut backlog = Backlog::behind(Index(1));
         backlog.extend_to(Index(2), &log);
-        assert!(!backlog.awaits_company(), "nothing says that more will come");
+        assert!(!backlog.may_wait(), "nothing says that more will come");
         backlog.pop(SHORT.1);
         backlog.extend_to(log.last(), &log);
         backlog
@@ -127,18 +153,32 @@ mod tests {
 
     #[test]
     fn changes_of_the_members_and_long_entries_wait_for_nothing() {
-        assert!(backlog(&[SHORT; 3]).awaits_company());
-        assert!(!backlog(&[SHORT; 4]).awaits_company());
+        assert!(backlog(&[SHORT; 3]).may_wait());
         for other in [(EntryType::EntryConfChangeV2, 9), (SHORT.0, SHORT.1 + 1)] {
-            assert!(!backlog(&[SHORT, other, SHORT]).awaits_company(), "{other:?}");
+            assert!(!backlog(&[SHORT, other, SHORT]).may_wait(), "{other:?}");
         }
     }
 
     #[test]
-    fn the_shortest_entries_wait_for_no_more_than_a_few_others() {
+    fn what_waits_is_bounded_in_entries_and_in_bytes() {
         let shortest = (EntryType::EntryNormal, 1);
-        assert!(backlog(&[shortest; COMPANY_ENTRIES - 1]).awaits_company());
-        assert!(!backlog(&[shortest; COMPANY_ENTRIES]).awaits_company());
+        for (shape, enough) in [(shortest, COMPANY_ENTRIES), (SHORT, COMPANY_BYTES / SHORT.1)] {
+            let of = |count| backlog(&vec![shape; count]);
+            assert!(!of(enough - 1).has_company() && of(enough).has_company());
+            assert!(of(COMPANIES_MAX * enough - 1).may_wait());
+            assert!(!of(COMPANIES_MAX * enough).may_wait());
+        }
+    }
+
+    #[test]
+    fn a_wait_does_not_begin_anew_when_a_part_is_applied() {
+        let mut backlog = backlog(&[SHORT; 3]);
+        backlog.note_time(Nanos(0));
+        backlog.pop(SHORT.1);
+        backlog.note_time(Nanos(WAIT_MAX.0 - 1));
+        assert!(backlog.may_wait());
+        backlog.note_time(WAIT_MAX);
+        assert!(!backlog.may_wait());
     }
 
     #[test]
