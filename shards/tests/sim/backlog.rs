@@ -58,16 +58,21 @@ fn a_follower_puts_off_few_entries_and_none_for_long() {
 #[test]
 fn a_write_after_a_pause_is_applied_at_once() {
     let mut stage = with_backlog();
-    stage.pass(WAIT_NS + 2 * TICK_NS).expect("no violation");
+    assert!((0..100).any(|_| write(&mut stage) == 0), "they never had company enough");
+    stage.pass(TICK_NS).expect("no violation");
     assert_eq!(write(&mut stage), 0);
 }
 
 #[test]
 fn a_tick_does_not_cut_a_wait_short() {
     let mut stage = with_backlog();
-    let backlogs: Vec<u64> = (0..500).map(|_| write(&mut stage)).collect();
+    // At this pace ticks come in the middle of a wait, and not just when one has ended.
+    let slow_write = |_| {
+        stage.pass(MILLI / 4).expect("no violation");
+        write(&mut stage)
+    };
+    let backlogs: Vec<u64> = (0..500).map(slow_write).collect();
     let before_applying = backlogs.windows(2).filter(|pair| pair[1] < pair[0]).map(|pair| pair[0]);
-    // A tick that finds nothing waiting lets the next entry go at once, which shows as no wait.
     assert_eq!(before_applying.min(), Some(15));
 }
 
