@@ -74,8 +74,8 @@ impl Work {
         self.units > 0
     }
 
-    /// Whether a replica may apply what could as well wait. One may in each turn; no turn is due for
-    /// the sake of the others.
+    /// Whether a replica may apply what could as well wait. One may in each turn; no turn is due
+    /// for the sake of the others.
     pub fn take_spare_part(&mut self) -> bool {
         std::mem::take(&mut self.has_spare_part)
     }
