@@ -1,7 +1,8 @@
 //! The tick of a core: the one occasion on which it visits all of its shards.
 //!
-//! Timeouts are counted in ticks and not read from a clock, so that a request needs no timer. A
-//! tick only notes what is due; the turn that it is part of does it.
+//! Raft's timeouts are counted in ticks, and the deadlines of requests are looked at in them, so
+//! that nothing needs a timer of its own. A tick writes and applies nothing: it leaves each replica
+//! to the turn that it is part of.
 //!
 //! Invariant: a tick is due one full tick after the last one was *delivered*. After a pause the
 //! engine ticks once, never in a burst, so that a stalled process deposes nobody on waking up.

@@ -13,6 +13,9 @@
 //! time: as fast as it could be done it would take the CPU from those who are waiting. Messages,
 //! proposals of commands and what goes to the log do not wait, so that no election depends on how
 //! much there is to do.
+//!
+//! Followers that have gathered entries which nobody waits for (`replica/backlog.rs`) share one
+//! *spare part* of each turn, so that they do not all apply in the same.
 
 use std::collections::VecDeque;
 

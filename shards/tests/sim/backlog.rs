@@ -56,6 +56,17 @@ fn a_follower_puts_off_few_entries_and_none_for_long() {
 }
 
 #[test]
+fn a_wait_that_is_old_enough_ends_with_the_next_entry() {
+    let mut stage = Stage::settled(quiet()).expect("node 1 leads");
+    // With the millisecond of each write, the fourth comes when the first has waited for 33.
+    let slow_write = |_| {
+        stage.pass(WAIT_NS / 3).expect("no violation");
+        write(&mut stage)
+    };
+    assert_eq!((0..100).map(slow_write).max(), Some(3));
+}
+
+#[test]
 fn a_write_after_a_pause_is_applied_at_once() {
     let mut stage = with_backlog();
     assert!((0..100).any(|_| write(&mut stage) == 0), "they never had company enough");

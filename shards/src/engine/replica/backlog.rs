@@ -39,7 +39,8 @@ pub(super) struct Backlog {
     last: Index,
     entries: usize,
     bytes: usize,
-    /// Short entries of commands in a row, without a pause and since a wait was last too long.
+    /// Short entries of commands in a row. It begins anew when a wait has lasted too long, and with
+    /// a tick at which nothing waits.
     streak: usize,
     /// When the first of those that wait was found waiting.
     waits_since: Option<Nanos>,
