@@ -6,16 +6,14 @@
 //! that has no room gets a task of its own that waits for room and writes on.
 //!
 //! A connection ends in one of two ways. *Finished*: its session wants to close, or the client or
-//! the server ended the input, and all replies were written; the sending side is shut down and
-//! what still comes in is read and dropped for a moment, since closing with unread input would
-//! reset the connection and could take the last replies with it. *Broken*: the socket failed, or
-//! the client did not keep a deadline; it is closed at once.
+//! the server ended the input, and all replies were written; it [lingers](super::linger) until they
+//! have arrived. *Broken*: the socket failed, or the client did not keep a deadline; it is closed
+//! at once.
 //!
 //! Invariants: one task reads, and it alone removes the connection from the table. `in_flight`
 //! is the number of requests pushed for this connection whose replies have not come.
 
 use std::io;
-use std::mem::MaybeUninit;
 use std::net::Shutdown;
 use std::os::fd::{AsRawFd as _, RawFd};
 use std::pin::pin;
@@ -30,6 +28,7 @@ use shards::request::RequestBatch;
 use super::Shared;
 use super::backlog::Backlog;
 use super::held_input::{HeldInput, Source};
+use super::linger::linger;
 use super::shares::Standing;
 use super::signal::Signal;
 use super::state::{Congestion, Lent};
@@ -49,8 +48,6 @@ const BATCH_BYTES_MAX: usize = 4 << 20;
 /// Bytes written to one connection before the others get their turn. A large value leaves in
 /// pieces.
 const SEND_BYTES_MAX: usize = 256 << 10;
-/// How long a finished connection's last input is read and dropped.
-const LINGER_DEADLINE: Duration = Duration::from_secs(1);
 /// How long a client may leave its replies lying without taking any.
 const SEND_DEADLINE: Duration = Duration::from_secs(60);
 /// A request that has begun must end within so many seconds,
@@ -119,7 +116,7 @@ pub enum Next {
     ResumedWithin(Duration),
     /// So much time.
     Pause(Duration),
-    /// The client to close as well, for a moment.
+    /// The client to close as well, or to have all replies.
     Linger,
     /// Nothing.
     Close,
@@ -296,9 +293,20 @@ impl Client {
     /// Takes no more requests: what is under way is answered, then the connection ends.
     pub fn end_input(&mut self) {
         self.session.end_of_input();
-        // The task may wait for input that is of no interest any more.
-        self.stream.shutdown(Shutdown::Read);
+        // The task may wait for input that is of no interest any more. To shut the socket down for
+        // that would let the client's next request reset the connection.
+        self.stream.look_again();
         self.resume_if_due();
+    }
+
+    /// The core ends. Returns whether replies are still owed: the client then sees a broken
+    /// connection, since an end in order would say that what was not answered was not done.
+    pub fn abandon(&self) -> bool {
+        let is_owed = !self.is_finished();
+        if is_owed {
+            self.stream.reset_on_close();
+        }
+        is_owed
     }
 
     /// Closes the connection as soon as its task runs.
@@ -679,8 +687,7 @@ pub async fn serve_client(shared: Rc<Shared>, id: ConnectionId, stream: Rc<Strea
             }
             Next::Pause(span) => sleep(span).await,
             Next::Linger => {
-                stream.shutdown(Shutdown::Write);
-                with_deadline(LINGER_DEADLINE, drop_input(&stream)).await;
+                linger(&stream).await;
                 break;
             }
             Next::Close => break,
@@ -698,19 +705,4 @@ pub async fn write_on(shared: Rc<Shared>, id: ConnectionId, stream: Rc<Stream>) 
             return;
         }
     }
-}
-
-async fn drop_input(stream: &Stream) {
-    loop {
-        match drop_some(stream) {
-            Ok(Transfer::Bytes(_)) => yield_now().await,
-            Ok(Transfer::WouldBlock) => stream.readable().await,
-            Ok(Transfer::End) | Err(_) => return,
-        }
-    }
-}
-
-/// The buffer must not become part of the task, of which there is one per connection.
-fn drop_some(stream: &Stream) -> io::Result<Transfer> {
-    stream.receive(&mut [MaybeUninit::uninit(); 4_096])
 }

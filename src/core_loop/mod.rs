@@ -24,6 +24,7 @@ mod backlog;
 mod client;
 mod gate;
 mod held_input;
+mod linger;
 mod log;
 mod messages;
 mod notes;
@@ -97,8 +98,9 @@ use turn::FollowUps;
 #[cfg(test)]
 mod tests;
 
-/// How long connections have to end by themselves when the core stops.
-const STOP_DEADLINE: Duration = Duration::from_secs(2);
+/// How long connections have to end by themselves when the core stops: more than a request may take
+/// by default, and less than the control thread waits.
+const STOP_DEADLINE: Duration = Duration::from_secs(3);
 /// How often a stopping core looks whether they have.
 const STOP_POLL: Duration = Duration::from_millis(5);
 /// How often connections and totals are looked after.
@@ -470,7 +472,8 @@ impl Shared {
         Duration::ZERO
     }
 
-    /// Ends all connections: what is under way is answered, within [`STOP_DEADLINE`].
+    /// Ends all connections: what is under way is answered, within [`STOP_DEADLINE`]. The core
+    /// stays for the connections of its siblings as well, whose requests may be for its shards.
     async fn stop(self: &Rc<Self>) {
         self.stopping.set(true);
         self.stop_accepting();
@@ -479,15 +482,16 @@ impl Shared {
         }
         self.turn.raise();
         let mut polls = STOP_DEADLINE.as_millis() / STOP_POLL.as_millis();
-        while self.state.borrow().clients.len() > 0 && polls > 0 {
+        while !self.state.borrow().seats.are_free() && polls > 0 {
             polls -= 1;
             sleep(STOP_POLL).await;
         }
-        let left = self.state.borrow().clients.len();
+        let mut state = self.state.borrow_mut();
+        let left = state.clients.iter_mut().filter(|(_, client)| client.abandon()).count();
         if left > 0 {
-            tracing::warn!(left, "connections were closed with requests under way");
+            tracing::warn!(left, "connections were broken with requests under way");
         }
-        self.state.borrow_mut().peers.stop();
+        state.peers.stop();
     }
 
     fn stop_accepting(self: &Rc<Self>) {

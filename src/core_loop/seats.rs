@@ -26,6 +26,11 @@ impl Seats {
         false
     }
 
+    /// Whether none is taken, on any core.
+    pub fn are_free(&self) -> bool {
+        self.taken.load(Ordering::Relaxed) == 0
+    }
+
     /// Gives a seat back.
     pub fn leave(&self) {
         self.taken.fetch_sub(1, Ordering::Relaxed);

@@ -133,7 +133,7 @@ impl Stream {
     }
 
     /// Lets the next wait for something to receive end at once.
-    pub(super) fn look_again(&self) {
+    pub fn look_again(&self) {
         self.registration.wake();
     }
 
@@ -222,6 +222,17 @@ impl Stream {
         self.registration.arrived_bytes()
     }
 
+    /// How many bytes were sent that the other end has not acknowledged. The end of sending counts
+    /// as one.
+    pub fn unacknowledged_bytes(&self) -> usize {
+        // It stays zero if the call fails: a socket that cannot tell delivers nothing any more.
+        let mut bytes: libc::c_int = 0;
+        // SAFETY: the request writes one integer, to a place that outlives the call. Neither rustix
+        // nor socket2 has a safe form of it.
+        unsafe { libc::ioctl(self.as_raw_fd(), libc::TIOCOUTQ, &mut bytes) };
+        usize::try_from(bytes).unwrap_or(0)
+    }
+
     /// Waits until a receive finds something: bytes, the end or an error. It may be woken for
     /// nothing.
     pub async fn readable(&self) {
@@ -236,14 +247,20 @@ impl Stream {
         self.registration.room(&self.socket).await
     }
 
-    /// Ends one direction or both. Whoever waits for readability is woken by the end of reading,
-    /// which is how a task that waits is told to stop. A socket that is already broken has
+    /// Ends sending, or both directions. Whoever waits for readability is woken by the end of both,
+    /// and input that comes after it resets the connection. A socket that is already broken has
     /// nothing left to end, so failure is of no interest.
     pub fn shutdown(&self, how: Shutdown) {
-        if let Some(protection) = self.protection.as_ref().filter(|_| how != Shutdown::Read) {
+        if let Some(protection) = &self.protection {
             protection.borrow_mut().close(self);
         }
         let _ = self.socket.shutdown(how);
+    }
+
+    /// Lets the other end see a reset instead of an end when the socket is closed. One that refuses
+    /// is broken already.
+    pub fn reset_on_close(&self) {
+        let _ = self.socket.set_linger(Some(Duration::ZERO));
     }
 
     /// The other end's address, while there is one.

@@ -26,6 +26,7 @@ mod recovery;
 mod rolling;
 mod routing;
 mod scans;
+mod stopping;
 mod streams;
 mod transactions;
 mod wire;
