@@ -28,6 +28,7 @@ use crate::control::{self, ControlError, ControlHandle, ControlOptions, Signals}
 use crate::core_loop::{self, CorePorts, CoreStart, NodeBoard, Seats};
 use crate::disk::data_directory::DataDirectory;
 use crate::disk::recovery::{self, CoreLog, NodeLogs, RecoveryError};
+use crate::disk::room::{self, Shortfall};
 use crate::mesh;
 use crate::net::clock;
 use crate::net::listener::{Listener, Sharing};
@@ -154,7 +155,24 @@ fn recover(data: &DataDirectory, config: &NodeConfig) -> Result<NodeLogs, Startu
         milliseconds = began.elapsed().as_millis() as u64,
         "recovered"
     );
+    warn_of_small_disk(&logs, config);
     Ok(logs)
+}
+
+fn warn_of_small_disk(logs: &NodeLogs, config: &NodeConfig) {
+    // The limits are replicated state, and may have been changed since the cluster was new.
+    let memory_bytes = if logs.replicas() == 0 { config.memory_bytes } else { logs.limit_bytes() };
+    let directories: Vec<_> = logs.cores.iter().map(|core| core.directory.as_path()).collect();
+    if let Some(Shortfall { room_bytes, needed_bytes }) =
+        room::shortfall(&directories, memory_bytes, config.segment_bytes)
+    {
+        tracing::warn!(
+            room_bytes,
+            needed_bytes,
+            "the disk is too small for the logs of a full cache, and writes may come to wait for \
+             room: give it more, or the cache less memory"
+        );
+    }
 }
 
 /// What the engine of a core is told. The layout of its log is known once that was read.

@@ -23,6 +23,7 @@ mod file;
 pub mod provisioner;
 pub mod recovery;
 pub mod ring;
+pub mod room;
 mod segments;
 pub mod writer;
 

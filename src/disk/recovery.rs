@@ -88,6 +88,12 @@ impl NodeLogs {
         replicas.map(|replica| replica.store.keys()).sum()
     }
 
+    /// What all stores may hold, in bytes.
+    pub fn limit_bytes(&self) -> u64 {
+        let replicas = self.cores.iter().flat_map(|core| core.recovered.replicas.values());
+        replicas.map(|replica| replica.store.bytes_max()).fold(0, u64::saturating_add)
+    }
+
     /// Number of replicas.
     pub fn replicas(&self) -> usize {
         self.cores.iter().map(|core| core.recovered.replicas.len()).sum()
