@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Counts the connections of all cores. It is touched when one opens or closes, and only then.
+/// Counts the connections of all cores. It is touched when one opens or closes, and at a stop.
 #[derive(Clone, Debug)]
 pub struct Seats {
     taken: Arc<AtomicUsize>,

@@ -242,3 +242,15 @@ fn what_was_acknowledged_survives_a_restart_with_smaller_limits() {
     let count = connection.call(&[b"DBSIZE"]).expect("a reply");
     assert_eq!(count, Value::Integer(KEYS as i64 + 1));
 }
+
+#[test]
+fn a_node_warns_of_a_disk_that_is_too_small_for_a_full_cache() {
+    for (shards, memory, is_too_small) in [(1, "64MiB", false), (256, "3072GiB", true)] {
+        let shape = Shape { nodes: 1, shards, durability: "fsync", memory, ..Shape::default() };
+        let mut cluster = Cluster::start(shape);
+        // A node that has ended in order has written all lines of its log.
+        assert!(cluster.terminate(1, Duration::from_secs(15)));
+        let log = std::fs::read_to_string(cluster.log_path(1)).expect("a log");
+        assert_eq!(log.contains("the disk is too small"), is_too_small, "with {memory}: {log}");
+    }
+}
