@@ -260,15 +260,13 @@ impl Entries {
         Layout::new(shape, version, self.usual_epoch())
     }
 
-    /// Whether an entry can be written over where it is with [`Entries::overwrite`]: what comes has
-    /// its shape, which needs no block.
+    /// Whether an entry can be written over where it is with [`Entries::overwrite`]: what comes for
+    /// its key has its shape, which needs no block.
     #[inline(always)]
     pub fn can_overwrite(&self, address: Address, content: &Content<'_>) -> bool {
-        let item = self.arena.item(address);
-        let marks = Marks::of(item);
-        self.layout(content.shape(), content.version).is_whole_in(marks)
-            && item::key_len_of(item, marks) == content.key.len()
-            && content.value[1].is_empty()
+        let needs_epoch = content.version.epoch() != self.usual_epoch();
+        let marks = Marks::of(self.arena.item(address));
+        content.value[1].is_empty() && marks.hold_whole(content.shape(), needs_epoch)
     }
 
     /// Gives an entry, for which [`Entries::can_overwrite`] holds, another content, and sets when
@@ -614,18 +612,12 @@ impl Entries {
         item::set_due(self.arena.item_mut(address), place);
     }
 
-    /// Asks for the headers of an entry's neighbours, which may begin on one cache line and end on
-    /// the next.
+    /// Asks for an entry's header, which may begin on one cache line and end on the next.
     #[inline(always)]
-    pub fn prefetch_neighbours(&self, address: Address) {
-        let Standing { older, newer, .. } = self.standing(address);
-        for neighbour in [older, newer] {
-            if neighbour.is_some() {
-                let head = self.arena.head(neighbour);
-                prefetch(&head[0]);
-                prefetch(&head[item::HEADER_BYTES - 1]);
-            }
-        }
+    pub fn prefetch_head(&self, address: Address) {
+        let head = self.arena.head(address);
+        prefetch(&head[0]);
+        prefetch(&head[item::HEADER_BYTES - 1]);
     }
 
     /// Asks for the first two cache lines of an entry. Most have no more, or one more.
@@ -638,15 +630,17 @@ impl Entries {
         }
     }
 
-    /// Asks for the end of an entry, which its beginning tells.
-    #[inline]
-    pub fn prefetch_end(&self, address: Address) {
+    /// Asks for the end of an entry, which its beginning tells. Returns what else that tells: its
+    /// neighbours, the older one first.
+    #[inline(always)]
+    pub fn prefetch_end(&self, address: Address) -> [Address; 2] {
         let item = self.arena.item(address);
-        let marks = Marks::of(item);
+        let (marks, neighbours) = (Marks::of(item), item::neighbours_of(item));
         let end = marks.data_at() + item::key_len_of(item, marks) + marks.value_len();
         if let Some(last) = item.get(end - 1) {
             prefetch(last);
         }
+        neighbours
     }
 
     /// The first entry at or behind an address in memory.

@@ -67,6 +67,7 @@ impl Order {
     }
 
     /// Adds an entry that has no neighbours yet as the newest.
+    #[inline(always)]
     pub fn push_newest(&mut self, entries: &mut Entries, address: Address) {
         let former = std::mem::replace(&mut self.newest, address);
         let Standing { version, is_visited, .. } = entries.link_behind(address, former);
@@ -80,6 +81,7 @@ impl Order {
     }
 
     /// Takes an entry out. Its own links are left as they were.
+    #[inline(always)]
     fn unlink(&mut self, entries: &mut Entries, address: Address) {
         let Standing { version, older, newer, is_visited } = entries.standing(address);
         let before = older.some().map(|older| entries.set_newer(older, newer));

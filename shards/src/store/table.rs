@@ -296,7 +296,14 @@ impl Table {
         self.parts[hash.part()].chunks.prefetch();
     }
 
-    /// Asks for the chunk where it begins.
+    /// Asks for what tells where the chunk is in which it begins.
+    #[inline]
+    pub fn prefetch_way(&self, hash: KeyHash) {
+        let chunks = &self.parts[hash.part()].chunks;
+        chunks.prefetch_way(hash.home(chunks.len()));
+    }
+
+    /// Asks for that chunk.
     #[inline]
     pub fn prefetch_chunk(&self, hash: KeyHash) {
         let chunks = &self.parts[hash.part()].chunks;
@@ -309,9 +316,10 @@ impl Table {
     /// if it has none for certain. `runner_up` is told of a second one that is at hand.
     #[inline]
     pub fn candidate(&self, hash: KeyHash, runner_up: impl FnOnce(Address)) -> Address {
-        let part = &self.parts[hash.part()];
-        for number in part.route(hash) {
-            let chunk = part.chunks.get(number);
+        let chunks = &self.parts[hash.part()].chunks;
+        let mut number = hash.home(chunks.len());
+        for _ in 0..chunks.len() {
+            let chunk = chunks.get(number);
             let mut addresses = chunk.places_of(hash.tag()).map(|place| chunk.address(place));
             if let Some(first) = addresses.next() {
                 if let Some(second) = addresses.next() {
@@ -322,6 +330,7 @@ impl Table {
             if chunk.passed() == 0 {
                 break;
             }
+            number = if number + 1 == chunks.len() { 0 } else { number + 1 };
         }
         Address::NONE
     }

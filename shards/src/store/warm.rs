@@ -7,6 +7,11 @@
 //! S. Chen et al., "Improving hash join performance through prefetching", 2004). Reads move nothing
 //! in the order of use, so they leave the neighbours alone.
 //!
+//! A loop that asks does nothing else. To ask does not wait for the memory, but it does wait for
+//! the translation of the address, which in a virtual machine can take as long; and the processor
+//! gets to the next question meanwhile only if few instructions, and no branch that it guesses
+//! wrong, lie between the two.
+//!
 //! What was found is handed to the command as a [`Lookup`], which spares it a search of its own.
 //!
 //! Invariant: a command comes to the same with a lookup as without. A lookup counts only until its
@@ -52,6 +57,12 @@ impl Group {
     fn new() -> Self {
         let addresses = [Address::FIRST; WARM_COMMANDS_MAX];
         Group { hashes: Default::default(), addresses, as_of: Default::default(), count: 0 }
+    }
+
+    /// The entries that were found.
+    #[inline]
+    fn entries(&self) -> impl Iterator<Item = Address> {
+        self.addresses[..self.count].iter().filter_map(|address| address.some())
     }
 }
 
@@ -128,17 +139,26 @@ impl Store {
             self.hash(key)
         });
         self.find_candidates(hashes, group);
-        let candidates = group.addresses[..group.count].iter_mut().zip(&group.hashes).zip(&wanted);
-        for ((address, &hash), key) in candidates {
-            if address.is_some() && !self.entries.is_key(*address, key) {
-                *address = self.find(hash, key).unwrap_or(Address::NONE);
-            }
-            if address.is_some() {
-                self.entries.prefetch_end(*address);
-                if access == Access::Write {
-                    self.entries.prefetch_neighbours(*address);
-                }
-            }
+        let mut neighbours = [[Address::NONE; 2]; WARM_COMMANDS_MAX];
+        for (place, address) in group.addresses[..group.count].iter_mut().enumerate() {
+            let Some(candidate) = address.some() else { continue };
+            neighbours[place] = if self.entries.is_key(candidate, wanted[place]) {
+                self.entries.prefetch_end(candidate)
+            } else {
+                *address = self.find(group.hashes[place], wanted[place]).unwrap_or(Address::NONE);
+                let Some(found) = address.some() else { continue };
+                self.entries.prefetch_end(found)
+            };
+        }
+        if access == Access::Write {
+            self.prefetch_heads(&neighbours[..group.count]);
+        }
+    }
+
+    #[inline]
+    fn prefetch_heads(&self, neighbours: &[[Address; 2]]) {
+        for neighbour in neighbours.as_flattened().iter().filter_map(|address| address.some()) {
+            self.entries.prefetch_head(neighbour);
         }
     }
 
@@ -152,16 +172,15 @@ impl Store {
     pub(super) fn warm_hashes(&self, hashes: impl Iterator<Item = KeyHash>) {
         let mut group = Group::new();
         self.find_candidates(hashes, &mut group);
-        for address in group.addresses[..group.count].iter().filter_map(|address| address.some()) {
-            self.entries.prefetch_end(address);
-            self.entries.prefetch_neighbours(address);
+        let mut neighbours = [[Address::NONE; 2]; WARM_COMMANDS_MAX];
+        for (neighbours, address) in neighbours.iter_mut().zip(group.entries()) {
+            *neighbours = self.entries.prefetch_end(address);
         }
+        self.prefetch_heads(&neighbours[..group.count]);
     }
 
     /// Fills a group with the entries that keys with these hashes most likely have, and asks for
     /// their beginnings. Where it gets none, there is none.
-    ///
-    /// The loops are short so that the processor has many rounds of each under way at once.
     #[inline]
     fn find_candidates(&self, hashes: impl Iterator<Item = KeyHash>, group: &mut Group) {
         let mut count = 0;
@@ -174,22 +193,21 @@ impl Store {
         let hashes = &group.hashes[..count];
         for (as_of, &hash) in group.as_of.iter_mut().zip(hashes) {
             *as_of = self.table.changes(hash);
-            self.table.prefetch_chunk(hash);
+            self.table.prefetch_way(hash);
         }
+        hashes.iter().for_each(|&hash| self.table.prefetch_chunk(hash));
         for (place, &hash) in group.addresses.iter_mut().zip(hashes) {
             *place = self.table.candidate(hash, |other| self.entries.prefetch_start(other));
-            if place.is_some() {
-                self.entries.prefetch_start(*place);
-            }
         }
+        group.entries().for_each(|address| self.entries.prefetch_start(address));
     }
 
     /// Asks for what the next eviction will need, after one has brought the beginning of its
     /// victim: a full store evicts with most writes.
     pub(super) fn warm_next_victim(&self) {
         let Some(victim) = self.policy.hand().some().or(self.order.oldest().some()) else { return };
-        self.entries.prefetch_end(victim);
-        if let Some(next) = self.entries.newer(victim).some() {
+        let [_, newer] = self.entries.prefetch_end(victim);
+        if let Some(next) = newer.some() {
             self.entries.prefetch_start(next);
         }
         self.table.prefetch_chunk(self.hash(self.entries.get(victim).key()));

@@ -172,12 +172,6 @@ impl Layout {
     pub fn bytes(self) -> usize {
         self.bytes
     }
-
-    /// Whether an item with these marks is laid out like this, and its key and value are in it.
-    #[inline]
-    pub fn is_whole_in(self, marks: Marks) -> bool {
-        marks.0 & !(VISITED | SNAPSHOT) == self.marks.0 && !self.marks.has_block()
-    }
 }
 
 /// The four bytes of marks and lengths.
@@ -230,6 +224,14 @@ impl Marks {
         ((self.0 & SNAPSHOT) >> SNAPSHOT_SHIFT) as u8
     }
 
+    /// Whether they are those that [`Layout::new`] gives another content of the same key, and key
+    /// and value are in the item.
+    #[inline]
+    pub fn hold_whole(self, shape: Shape, needs_epoch: bool) -> bool {
+        let wanted = shape.marks() | if needs_epoch { HAS_EPOCH } else { 0 };
+        self.0 & (VISITED - 1) == wanted && self.value_len() == shape.value_len
+    }
+
     /// The length of a value that has no block.
     #[inline]
     pub fn value_len(self) -> usize {
@@ -280,15 +282,17 @@ pub(super) fn version_of(head: &[u8], usual: u64) -> Version {
     Version::from_parts(epoch, word_at(head, 0))
 }
 
+/// The neighbour that was used before it, and the one that was used after.
+#[inline]
+pub(super) fn neighbours_of(head: &[u8]) -> [Address; 2] {
+    [OLDER_AT, NEWER_AT].map(|at| Address::from_bits(half_at(head, at)))
+}
+
 /// What the order of use needs to know.
 #[inline]
 pub(super) fn standing_of(head: &[u8], usual: u64) -> Standing {
-    Standing {
-        version: version_of(head, usual),
-        older: Address::from_bits(half_at(head, OLDER_AT)),
-        newer: Address::from_bits(half_at(head, NEWER_AT)),
-        is_visited: Marks::of(head).is_visited(),
-    }
+    let ([older, newer], is_visited) = (neighbours_of(head), Marks::of(head).is_visited());
+    Standing { version: version_of(head, usual), older, newer, is_visited }
 }
 
 #[inline]

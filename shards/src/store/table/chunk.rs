@@ -7,7 +7,7 @@
 //! the price.
 
 use super::super::arena::Address;
-use super::super::prefetch::prefetch;
+use super::super::prefetch::{prefetch, prefetch_address};
 
 /// Addresses of a chunk.
 pub(super) const WIDTH: usize = 12;
@@ -145,6 +145,12 @@ impl Row {
     #[inline]
     pub fn prefetch(&self) {
         prefetch(&self.len);
+    }
+
+    /// Asks for what tells where one of them is, which need not exist.
+    #[inline]
+    pub fn prefetch_way(&self, number: usize) {
+        prefetch_address(self.groups.as_ptr().wrapping_add(number / GROUP));
     }
 
     /// A chunk by its number.
