@@ -61,7 +61,7 @@ use crate::reply::{Replies, Reply, Status, Token};
 use crate::string_question::{StringAnswer, StringQuestion};
 use arena::{ARENA_BYTES_MAX, Address};
 use digest::Sum;
-use entries::{Content, Entries, Entry, NO_DEADLINE, Reference, Shape};
+use entries::{Content, Entries, Entry, NO_DEADLINE, NO_PLACE, Reference, Shape};
 use expiry::ExpiryIndex;
 use order::{Order, Queue};
 use policy::{ActivePolicy, Policy as _};
@@ -315,11 +315,7 @@ impl Store {
         }
         self.parting = Vec::new();
         self.retired.free_some();
-        for _ in 0..expired_max {
-            if !self.expire_first() {
-                break;
-            }
-        }
+        self.expire_due(expired_max);
         self.apply_touches(opening.touches);
         for _ in 0..EVICTED_PER_ENTRY_MAX {
             if !self.is_above_limit() || !self.has_others(Address::NONE) {
@@ -601,7 +597,7 @@ impl Store {
     /// The earliest deadline. Once the running clock has passed it, the leader proposes an entry
     /// for its stamp's sake; while it is not after the applied stamp, another one.
     pub fn next_due(&self) -> Option<Millis> {
-        self.expiry.first().map(|(deadline, _)| Millis(deadline))
+        self.expiry.first().map(Millis)
     }
 
     /// The keys from the newest to the oldest: with the policy LRU from the one used last to the
@@ -819,14 +815,34 @@ impl Store {
         self.bytes -= entry.shape().accounted_bytes();
     }
 
-    /// Removes the entry with the earliest deadline if it is due; says whether it was.
-    fn expire_first(&mut self) -> bool {
-        let due = self.expiry.first().filter(|(deadline, _)| *deadline <= self.stamp.0);
-        if let Some((_, entry)) = due {
-            self.remove(entry);
-            self.statistics.expired += 1;
+    /// Removes entries that are due, the earliest first and at most so many. Returns how many.
+    #[inline]
+    fn expire_due(&mut self, count_max: usize) -> usize {
+        let mut count = 0;
+        while count < count_max && self.next_due().is_some_and(|due| due <= self.stamp) {
+            count += self.expire_group(WARM_COMMANDS_MAX.min(count_max - count));
         }
-        due.is_some()
+        count
+    }
+
+    /// The same for as many as wait for their memory together.
+    fn expire_group(&mut self, count_max: usize) -> usize {
+        let (mut group, mut count) = ([Address::NONE; WARM_COMMANDS_MAX], 0);
+        while count < count_max
+            && let Some(entry) = self.expiry.take_due(&mut self.entries, self.stamp.0)
+        {
+            group[count] = entry;
+            count += 1;
+        }
+        if count > 1 {
+            self.warm_removals(&group[..count]);
+        }
+        for &entry in &group[..count] {
+            self.entries.set_due(entry, NO_PLACE);
+            self.remove(entry);
+        }
+        self.statistics.expired += count as u64;
+        count
     }
 
     /// Makes room until so many bytes are left. What was just written stays: it fits into the
@@ -851,7 +867,7 @@ impl Store {
     /// Removes one entry of those there are: a due one if there is any, else the one that the
     /// policy names, which is not the one that was just written.
     fn evict_one(&mut self, written: Address) {
-        if !self.expire_first() {
+        if self.expire_due(1) == 0 {
             let (policy, mut queue) = self.policy_and_queue();
             let victim = policy.victim(&mut queue, written);
             self.remove(victim);

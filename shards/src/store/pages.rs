@@ -2,7 +2,7 @@
 //!
 //! A plain vector copies everything when it grows: tens of milliseconds for a million entries,
 //! felt by whoever waits behind that one write. Pages never move, so growth costs one allocation
-//! and, seldom, a copy of the list of pages, which is less than a hundredth of the elements. An
+//! and, seldom, a copy of the list of pages, which is about a hundredth of the elements. An
 //! index takes one step more.
 //!
 //! Invariant: every page but the last used one is full; at most one empty page follows, kept so
@@ -10,27 +10,24 @@
 
 use std::ops::{Index, IndexMut};
 
-/// Elements of one page, as a power of two.
-///
-/// Small pages, because an allocator rounds large blocks up by more.
-const PAGE_BITS: u32 = 6;
-/// Elements of one page.
-const PAGE: usize = 1 << PAGE_BITS;
-
-/// A growing array whose elements never move.
+/// A growing array whose elements never move. A page has two to the power of `PAGE_BITS` of them:
+/// few, because an allocator rounds large blocks up by more.
 #[derive(Debug)]
-pub(super) struct Pages<T> {
+pub(super) struct Pages<T, const PAGE_BITS: u32 = 6> {
     pages: Vec<Vec<T>>,
     len: usize,
 }
 
-impl<T> Default for Pages<T> {
+impl<T, const PAGE_BITS: u32> Default for Pages<T, PAGE_BITS> {
     fn default() -> Self {
         Pages { pages: Vec::new(), len: 0 }
     }
 }
 
-impl<T> Pages<T> {
+impl<T, const PAGE_BITS: u32> Pages<T, PAGE_BITS> {
+    /// Elements of one page.
+    const PAGE: usize = 1 << PAGE_BITS;
+
     /// Number of elements.
     pub fn len(&self) -> usize {
         self.len
@@ -41,7 +38,7 @@ impl<T> Pages<T> {
     pub fn push(&mut self, element: T) {
         let page = self.len >> PAGE_BITS;
         if page == self.pages.len() {
-            self.pages.push(Vec::with_capacity(PAGE));
+            self.pages.push(Vec::with_capacity(Self::PAGE));
         }
         self.pages[page].push(element);
         self.len += 1;
@@ -54,11 +51,6 @@ impl<T> Pages<T> {
         let element = self.pages[page].pop();
         self.pages.truncate(page + 2);
         element
-    }
-
-    /// The first element.
-    pub fn first(&self) -> Option<&T> {
-        self.pages.first().and_then(|page| page.first())
     }
 
     /// All elements in order.
@@ -75,19 +67,19 @@ impl<T> Pages<T> {
     }
 }
 
-impl<T> Index<usize> for Pages<T> {
+impl<T, const PAGE_BITS: u32> Index<usize> for Pages<T, PAGE_BITS> {
     type Output = T;
 
     #[inline]
     fn index(&self, index: usize) -> &T {
-        &self.pages[index >> PAGE_BITS][index & (PAGE - 1)]
+        &self.pages[index >> PAGE_BITS][index & (Self::PAGE - 1)]
     }
 }
 
-impl<T> IndexMut<usize> for Pages<T> {
+impl<T, const PAGE_BITS: u32> IndexMut<usize> for Pages<T, PAGE_BITS> {
     #[inline]
     fn index_mut(&mut self, index: usize) -> &mut T {
-        &mut self.pages[index >> PAGE_BITS][index & (PAGE - 1)]
+        &mut self.pages[index >> PAGE_BITS][index & (Self::PAGE - 1)]
     }
 }
 
@@ -97,7 +89,8 @@ mod tests {
 
     #[test]
     fn it_is_the_vector_it_stands_for() {
-        let mut pages = Pages::default();
+        const PAGE: usize = Pages::<usize>::PAGE;
+        let mut pages = Pages::<usize>::default();
         let mut vector = Vec::new();
         for round in 0..6 {
             for number in 0..PAGE * 3 + round {
@@ -108,7 +101,6 @@ mod tests {
                 assert_eq!(pages.pop(), vector.pop());
             }
             assert_eq!(pages.len(), vector.len());
-            assert_eq!(pages.first(), vector.first());
             assert!(pages.iter().eq(vector.iter()));
             assert!(pages.pages.len() <= vector.len() / PAGE + 2);
         }

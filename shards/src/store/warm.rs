@@ -152,6 +152,9 @@ impl Store {
         }
         if access == Access::Write {
             self.prefetch_heads(&neighbours[..group.count]);
+            if self.expiry.first().is_some() {
+                group.entries().for_each(|entry| self.expiry.prefetch(self.entries.due(entry)));
+            }
         }
     }
 
@@ -177,6 +180,12 @@ impl Store {
             *neighbours = self.entries.prefetch_end(address);
         }
         self.prefetch_heads(&neighbours[..group.count]);
+    }
+
+    /// Brings what it takes to remove `entries` into the caches; at most [`WARM_COMMANDS_MAX`].
+    pub(super) fn warm_removals(&self, entries: &[Address]) {
+        entries.iter().for_each(|&entry| self.entries.prefetch_start(entry));
+        self.warm_writes(entries.iter().map(|&entry| self.entries.get(entry).key()));
     }
 
     /// Fills a group with the entries that keys with these hashes most likely have, and asks for
@@ -210,6 +219,7 @@ impl Store {
         if let Some(next) = newer.some() {
             self.entries.prefetch_start(next);
         }
+        self.expiry.prefetch(self.entries.due(victim));
         self.table.prefetch_chunk(self.hash(self.entries.get(victim).key()));
     }
 }

@@ -12,7 +12,6 @@
 use super::super::arena::Address;
 use super::super::digest::StreamHash;
 use super::super::entries::{Content, NO_DEADLINE, Reference};
-use super::super::expiry::ExpiryIndex;
 use super::super::order::Order;
 use super::super::policy::ActivePolicy;
 use super::super::table::TableBuilder;
@@ -296,7 +295,6 @@ struct Building {
     early: BTreeMap<Version, Vec<Address>>,
     hand: Address,
     table: TableBuilder,
-    expiry: ExpiryIndex,
     /// The collection whose segments are coming.
     collection: Option<Coming>,
     /// Whether some collection is not what its entry says. Of a store that was known to be damaged
@@ -331,7 +329,6 @@ impl Building {
             early: BTreeMap::new(),
             hand: Address::NONE,
             table: TableBuilder::new(entries),
-            expiry: ExpiryIndex::default(),
             collection: None,
             has_lost_segments: false,
         }
@@ -384,7 +381,7 @@ impl Building {
         }
         let entry = self.store.entries.get(address);
         self.store.terms.add(entry.term());
-        self.expiry.push_unsorted(&entry, address);
+        self.store.expiry.update(&mut self.store.entries, address);
         if !is_staged {
             self.table.push(self.store.hash(key), address);
         }
@@ -478,8 +475,6 @@ impl Building {
         let same_key = |one, other| store.entries.get(one).key() == store.entries.get(other).key();
         store.table =
             self.table.build(same_key).ok_or(RestoreError::Inconsistent("a key occurs twice"))?;
-        self.expiry.sort(&mut store.entries);
-        store.expiry = self.expiry;
         if defect::is(Defect::LruOrderNotRestored) {
             let mut entries: Vec<_> = store.order.iter(&store.entries).collect();
             entries.sort();
