@@ -122,6 +122,14 @@ fn store(criterion: &mut Criterion) {
         let routine = |(key, expiry): (Key, Expiry)| shard.apply(&set(&key, expiry));
         bencher.iter_batched(next, routine, BatchSize::SmallInput);
     });
+    group.bench_function("set_new_key_with_deadline_and_evict", |bencher| {
+        let next = || {
+            fresh += 1;
+            key(fresh)
+        };
+        let routine = |key: Key| shard.apply(&set(&key, Expiry::In(Millis(1_000_000))));
+        bencher.iter_batched(next, routine, BatchSize::SmallInput);
+    });
     group.finish();
 }
 

@@ -33,6 +33,8 @@ ETCD_QUOTA_BYTES = 8 << 30
 NETWORKS = itertools.cycle(range(32, 64))
 ANY_CORE_PORT, CORE_PORT, HTTP_PORT = 7400, 7401, 7480
 STOP_SECONDS = 15
+# What an entry with 64 bytes and a time to live counts for against the limit of memory.
+REDIS_ENTRY_BYTES, CORACLE_ENTRY_BYTES = 250, 143
 
 
 class Servers:
@@ -152,7 +154,7 @@ def new_hosts(count):
 
 
 @contextlib.contextmanager
-def redis(replicas=0, persistence=("--appendonly", "no")):
+def redis(replicas=0, settings=("--appendonly", "no")):
     """A redis-server with so many asynchronous replicas."""
     with Servers() as servers:
         primary, *followers = hosts = new_hosts(replicas + 1)
@@ -162,7 +164,7 @@ def redis(replicas=0, persistence=("--appendonly", "no")):
                 follow = ["--replicaof", primary, str(REDIS_PORT), "--repl-diskless-load",
                           "on-empty-db", "--repl-diskless-sync-delay", "0"]
             directory = servers.subdirectory(f"redis-{host}")
-            servers.spawn(*redis_command(host, directory, *persistence, *follow))
+            servers.spawn(*redis_command(host, directory, *settings, *follow))
         # One that was there before would answer sooner than this one gives up.
         itself = f"process_id:{servers.processes[0].pid}\r\n"
         servers.wait_for("redis-server answers",
@@ -300,7 +302,10 @@ def contestants(options):
     return {
         "redis": redis,
         "redis-async": lambda: redis(replicas=2),
-        "redis-always": lambda: redis(replicas=2, persistence=always),
+        "redis-always": lambda: redis(replicas=2, settings=always),
+        "redis-async-full": lambda: redis(replicas=2, settings=(
+            "--maxmemory", str(options.keys * REDIS_ENTRY_BYTES),
+            "--maxmemory-policy", "allkeys-lru")),
         "memcached": memcached,
         "echo": echo,
         "relay": relay,
@@ -310,6 +315,8 @@ def contestants(options):
         "coracle-one-binary": lambda: coracle(options, "binary", **one),
         "coracle-apart": lambda: coracle(options, "resp", apart=True),
         "coracle": lambda: coracle(options),
+        "coracle-full": lambda: coracle(options, memory=str(options.keys * CORACLE_ENTRY_BYTES),
+                                        flags=["--value-bytes-max=64KiB"]),
         "coracle-any": lambda: coracle(options, "resp"),
         "coracle-replicas": lambda: coracle(options, read_from="replica"),
         "coracle-shard": lambda: coracle(options, shards=1),

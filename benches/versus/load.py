@@ -9,10 +9,13 @@ import json
 import os
 import subprocess
 import sys
+import types
 
 from contestants import ROOT
 
 WARM_UP_SECONDS = 1
+# Keys that are written to a full cache, for each that it has room for.
+KEYS_PER_ROOM = 10
 
 
 def at_least_one(text):
@@ -115,8 +118,11 @@ def tell(label, result):
 
 def closed_loop(operation, reads, names, pipeline, starts, options):
     """The figures of an operation at a pipeline depth, by contestant."""
-    return alternate(f"pipeline {pipeline} {operation}", names, starts, options,
-                     "--reads", str(reads), "--pipeline", str(pipeline))
+    flags = ["--reads", str(reads), "--pipeline", str(pipeline)]
+    if operation == "SET-full":
+        options = types.SimpleNamespace(**{**vars(options), "keys": KEYS_PER_ROOM * options.keys})
+        flags += ["--ttl", "3600"]
+    return alternate(f"pipeline {pipeline} {operation}", names, starts, options, *flags)
 
 
 def open_loop(reads, names, references, starts, options):
