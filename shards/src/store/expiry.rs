@@ -3,7 +3,7 @@
 //! Each entry with a deadline has a place at the bottom, which it knows. Eight places are a round,
 //! and the earliest of a round stands at a place of the level above, up to a single final (tree
 //! selection: D. E. Knuth, "The Art of Computer Programming", volume 3, section 5.2.3). A change
-//! goes up only as far as it changes who wins, which seven in eight do not at all.
+//! goes up only as far as it changes who wins, which seven in eight at random places do not.
 //!
 //! In a heap elements move, and each entry would have to be told of its new place: to remove the
 //! earliest, as a full cache does with most writes, wrote to an entry somewhere in memory on each

@@ -316,10 +316,9 @@ impl Table {
     /// if it has none for certain. `runner_up` is told of a second one that is at hand.
     #[inline]
     pub fn candidate(&self, hash: KeyHash, runner_up: impl FnOnce(Address)) -> Address {
-        let chunks = &self.parts[hash.part()].chunks;
-        let mut number = hash.home(chunks.len());
-        for _ in 0..chunks.len() {
-            let chunk = chunks.get(number);
+        let part = &self.parts[hash.part()];
+        for number in part.route(hash) {
+            let chunk = part.chunks.get(number);
             let mut addresses = chunk.places_of(hash.tag()).map(|place| chunk.address(place));
             if let Some(first) = addresses.next() {
                 if let Some(second) = addresses.next() {
@@ -330,7 +329,6 @@ impl Table {
             if chunk.passed() == 0 {
                 break;
             }
-            number = if number + 1 == chunks.len() { 0 } else { number + 1 };
         }
         Address::NONE
     }

@@ -7,10 +7,10 @@
 //! S. Chen et al., "Improving hash join performance through prefetching", 2004). Reads move nothing
 //! in the order of use, so they leave the neighbours alone.
 //!
-//! A loop that asks does nothing else. To ask does not wait for the memory, but it does wait for
-//! the translation of the address, which in a virtual machine can take as long; and the processor
-//! gets to the next question meanwhile only if few instructions, and no branch that it guesses
-//! wrong, lie between the two.
+//! The loops that ask for chunks, entries and neighbours do nothing else. To ask does not wait for
+//! the memory, but it does wait for the translation of the address, which in a virtual machine can
+//! take as long; and the processor gets to the next question meanwhile only if few instructions,
+//! and no branch that it guesses wrong, lie between the two.
 //!
 //! What was found is handed to the command as a [`Lookup`], which spares it a search of its own.
 //!
