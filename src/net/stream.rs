@@ -40,8 +40,10 @@ pub unsafe fn received(buffer: &[MaybeUninit<u8>]) -> &[u8] {
 /// If the lengths differ.
 pub fn fill(buffer: &mut [MaybeUninit<u8>], bytes: &[u8]) {
     assert_eq!(buffer.len(), bytes.len(), "a copy between different lengths");
-    for (to, &from) in buffer.iter_mut().zip(bytes) {
-        to.write(from);
+    // SAFETY: the lengths are equal, and what is borrowed mutably overlaps nothing. A safe loop
+    // went byte by byte in a build with a profile, for a sixth of the time of a SET of 16 KiB.
+    unsafe {
+        std::ptr::copy_nonoverlapping(bytes.as_ptr(), buffer.as_mut_ptr().cast(), bytes.len())
     }
 }
 
