@@ -12,6 +12,7 @@ use std::ops::Range;
 use super::chunks::{LargeChunks, Moved, SmallChunks, Start};
 use super::digest::{self, PIECE_BYTES};
 use super::pages::Pages;
+use super::prefetch::prefetch_fields;
 use crate::command::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 /// Blocks up to so many bytes lie in small chunks.
@@ -109,6 +110,35 @@ impl Blocks {
             Place::Large { start, len } => self.large.bytes(start, len as usize),
         };
         (bytes, block.hash)
+    }
+
+    /// Asks for what tells where a block lies.
+    pub fn prefetch_place(&self, number: u32) {
+        prefetch_fields(&self.blocks[number as usize]);
+    }
+
+    /// Whether a block would take as much memory with so many bytes as it does now.
+    pub fn fits(&self, number: u32, bytes: usize) -> bool {
+        match self.blocks[number as usize].place {
+            Place::Nowhere => false,
+            Place::Small { len, .. } => SmallChunks::are_rounded_alike(len as usize, bytes),
+            Place::Large { len, .. } => LargeChunks::are_rounded_alike(len as usize, bytes),
+        }
+    }
+
+    /// Replaces all of a block from `at` on, without reading what was there.
+    ///
+    /// # Panics
+    /// Unless its new length [fits](Self::fits).
+    pub fn overwrite_from(&mut self, number: u32, at: usize, bytes: &[u8]) {
+        assert!(self.fits(number, at + bytes.len()), "a block would leave its run");
+        let mut place = self.blocks[number as usize].place;
+        if let Place::Small { len, .. } | Place::Large { len, .. } = &mut place {
+            *len = (at + bytes.len()) as u32;
+        }
+        let room = self.room(place);
+        room[at..].copy_from_slice(bytes);
+        self.blocks[number as usize] = Block { place, hash: digest::hash_bytes(room) };
     }
 
     /// Writes over a part of a block.
@@ -297,6 +327,15 @@ mod tests {
                     let (number, bytes) = &mut expected[picked];
                     blocks.overwrite(*number, 17, &[2; 50]);
                     bytes[17..67].fill(2);
+                }
+                2 if round % 2 == 0 => {
+                    let (number, bytes) = &mut expected[picked];
+                    let len = bytes.len() + round % 300 - 150;
+                    if blocks.fits(*number, len) {
+                        bytes.truncate(9);
+                        bytes.resize(len, 3);
+                        blocks.overwrite_from(*number, 9, &bytes[9..]);
+                    }
                 }
                 2 | 3 => blocks.release(expected.swap_remove(picked).0),
                 _ => blocks.move_some(),

@@ -118,6 +118,11 @@ impl<const UNIT_BYTES: usize, const CHUNK_BYTES: usize, const REGION_BYTES: usiz
         Chunks { bytes: self.bytes.renewed(), ..Self::default() }
     }
 
+    /// Whether runs for two lengths have as many units.
+    pub fn are_rounded_alike(bytes: usize, other_bytes: usize) -> bool {
+        bytes.div_ceil(UNIT_BYTES) == other_bytes.div_ceil(UNIT_BYTES)
+    }
+
     fn units(bytes: usize) -> u16 {
         assert!((1..=Self::RUN_BYTES_MAX).contains(&bytes), "a run of {bytes} bytes");
         bytes.div_ceil(UNIT_BYTES) as u16

@@ -15,6 +15,7 @@
 use std::fmt;
 use std::ops::Range;
 
+use twox_hash::XxHash3_64;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
 /// The seed of everything: persistent, because digests are compared between nodes.
@@ -25,10 +26,14 @@ const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 /// Bytes of an entry that are hashed at once. Longer ones have the sum of what their pieces have.
 pub(super) const PIECE_BYTES: usize = 4 << 10;
 
+/// Up to so many bytes XXH3 uses no vectors, and `xxhash_rust` computes it fastest. For more,
+/// `twox_hash` takes down to half of its time, since it looks which vectors the processor has.
+const SCALAR_BYTES_MAX: usize = 240;
+
 /// The hash of an entry's bytes.
 #[inline]
 pub(crate) fn hash_bytes(bytes: &[u8]) -> u64 {
-    match bytes.len() <= PIECE_BYTES {
+    match bytes.len() <= SCALAR_BYTES_MAX {
         true => xxh3_64_with_seed(bytes, SEED),
         false => hash_pieces(bytes, 0..bytes.len()),
     }
@@ -40,7 +45,7 @@ pub(super) fn hash_pieces(bytes: &[u8], range: Range<usize>) -> u64 {
     let pieces = bytes.chunks(PIECE_BYTES).enumerate().take(behind).skip(first);
     // A piece counts for something else in another place.
     let seed = |place: usize| SEED.wrapping_add((place as u64).wrapping_mul(MULTIPLIER));
-    let hashes = pieces.map(|(place, piece)| xxh3_64_with_seed(piece, seed(place)));
+    let hashes = pieces.map(|(place, piece)| XxHash3_64::oneshot_with_seed(seed(place), piece));
     hashes.fold(0, u64::wrapping_add)
 }
 
@@ -114,6 +119,15 @@ mod tests {
         stream.update(b"cora");
         stream.update(b"cle");
         assert_eq!(stream.finish(), hash_bytes(b"coracle"));
+    }
+
+    #[test]
+    fn both_libraries_have_the_same_hash_for_all_lengths() {
+        let bytes: Vec<u8> = (0..PIECE_BYTES).map(|place| (place % 251) as u8).collect();
+        for length in 0..=PIECE_BYTES {
+            let bytes = &bytes[..length];
+            assert_eq!(hash_bytes(bytes), xxh3_64_with_seed(bytes, SEED), "{length}");
+        }
     }
 
     #[test]

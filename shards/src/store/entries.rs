@@ -451,10 +451,21 @@ impl Entries {
         item::write_fields(self.arena.item_mut(address), version, flags, deadline);
     }
 
-    /// Replaces the value of an entry that has a block by one of the same length.
+    /// Whether an entry has a block that can take what comes for its key, beside an item that stays
+    /// as it is but for its fields. A value that is written anew is often about as long as before.
+    pub fn can_overwrite_block(&self, address: Address, content: &Content<'_>) -> bool {
+        let shape = content.shape();
+        shape.has_block()
+            && self.has_block(address)
+            && content.value[1].is_empty()
+            && shape == Shape { value_len: shape.value_len, ..self.get(address).shape() }
+            && self.blocks.fits(self.block(address), shape.key_len + shape.value_len)
+    }
+
+    /// Replaces the value of an entry for which [`Entries::can_overwrite_block`] holds.
     pub fn overwrite_block(&mut self, address: Address, value: &[u8]) {
         let key_len = self.get(address).key_len;
-        self.blocks.overwrite(self.block(address), key_len, value);
+        self.blocks.overwrite_from(self.block(address), key_len, value);
     }
 
     /// Writes over a part of the value of an entry that has a block.
@@ -641,6 +652,13 @@ impl Entries {
             prefetch(last);
         }
         neighbours
+    }
+
+    /// Asks for what tells where an entry's block lies, if it has one.
+    pub fn prefetch_block_place(&self, address: Address) {
+        if self.has_block(address) {
+            self.blocks.prefetch_place(self.block(address));
+        }
     }
 
     /// The first entry at or behind an address in memory.

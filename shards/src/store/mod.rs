@@ -698,11 +698,7 @@ impl Store {
             self.overwrite(former, content);
             return former;
         }
-        let fits_into_block = {
-            let entry = self.entries.get(former);
-            let shape = content.shape();
-            shape.has_block() && entry.shape() == shape && content.value[1].is_empty()
-        };
+        let fits_into_block = self.entries.can_overwrite_block(former, content);
         self.rewrite_with(hash, former, content.deadline, |entries| {
             if fits_into_block {
                 let Content { version, flags, deadline, value, .. } = *content;

@@ -20,11 +20,16 @@
 use super::Store;
 use super::arena::Address;
 use super::policy::Policy as _;
+use super::prefetch::prefetch_bytes;
 use super::table::{Changes, KeyHash};
 
 /// Commands, or touches, walked through at once. More would push the first ones out of the nearest
 /// cache.
 pub(super) const WARM_COMMANDS_MAX: usize = 32;
+/// A store whose entries have no more on the average does not ask for the middle of any.
+const SHORT_ENTRY_BYTES_MAX: u64 = 256;
+/// Bytes of an entry that are asked for. Behind so many the processor goes on by itself.
+const PREFETCHED_BYTES_MAX: usize = 2 << 10;
 
 /// Where a key was in a store, within one log entry or between two.
 #[derive(Clone, Copy, Debug)]
@@ -139,6 +144,9 @@ impl Store {
             self.hash(key)
         });
         self.find_candidates(hashes, group);
+        if self.bytes > SHORT_ENTRY_BYTES_MAX * self.table.len() as u64 {
+            self.prefetch_values(group);
+        }
         let mut neighbours = [[Address::NONE; 2]; WARM_COMMANDS_MAX];
         for (place, address) in group.addresses[..group.count].iter_mut().enumerate() {
             let Some(candidate) = address.some() else { continue };
@@ -154,6 +162,18 @@ impl Store {
             self.prefetch_heads(&neighbours[..group.count]);
             if self.expiry.first().is_some() {
                 group.entries().for_each(|entry| self.expiry.prefetch(self.entries.due(entry)));
+            }
+        }
+    }
+
+    /// Asks for keys and values that are more than the beginning and the end of an item.
+    #[inline(never)]
+    fn prefetch_values(&self, group: &Group) {
+        group.entries().for_each(|entry| self.entries.prefetch_block_place(entry));
+        // First the beginnings alone, whose addresses have to be translated.
+        for bytes_max in [1, PREFETCHED_BYTES_MAX] {
+            for entry in group.entries() {
+                prefetch_bytes(self.entries.get(entry).data(), bytes_max);
             }
         }
     }

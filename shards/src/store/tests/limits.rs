@@ -1,6 +1,6 @@
 //! Edges: sizes, many due keys at once, memory that is given back.
 
-use super::{Bench, cost, settings};
+use super::{Bench, Random, cost, settings};
 use crate::command::{Command, End, Expiry, KEY_BYTES_MAX, Operation, SetCondition};
 use crate::ids::{Millis, Version};
 use crate::reply::Status;
@@ -257,4 +257,35 @@ fn blocks_that_stay_move_together_when_most_are_deleted() {
     let sparse = bench.store.entries.small_chunks();
     assert!(sparse <= full / 10 + full / 100 + 2, "{sparse} of {full} chunks for a tenth");
     bench.store.check();
+}
+
+#[test]
+fn a_long_value_that_is_written_anew_has_its_new_length_wherever_it_lies() {
+    let settings = StoreSettings { value_bytes_max: 50_000, ..settings(1 << 20) };
+    // Around the longest item, the longest small block, and the end of a page.
+    for middle in [2_040, 32_768, 40_960] {
+        let (mut bench, mut random) =
+            (Bench { store: Store::new(settings), version: 0 }, Random(1));
+        let mut values = [Vec::new(), Vec::new(), Vec::new()];
+        for round in 0..600 {
+            let place = round % values.len();
+            values[place] = vec![round as u8; middle - 300 + random.below(600) as usize];
+            let flags = u32::from(random.once_in(5));
+            let deadline = random.once_in(5).then_some(Millis(9));
+            let expiry = deadline.map_or(Expiry::Never, Expiry::In);
+            let (value, condition) = (&values[place][..], SetCondition::Always);
+            let operation = Operation::Set { value, flags, condition, expiry, return_old: false };
+            let written = bench.apply(&place.to_string(), operation);
+            let read = bench.get(&place.to_string());
+            assert_eq!(
+                (read.flags, read.version, read.expires_at),
+                (flags, written.version, deadline)
+            );
+            for (place, value) in values.iter().enumerate().take(round + 1) {
+                assert!(bench.get(&place.to_string()).value.as_ref() == Some(value), "in {round}");
+            }
+            let restored = Store::restore(&bench.snapshot(), settings).expect("a snapshot");
+            assert_eq!(restored.digest(), bench.store.digest());
+        }
+    }
 }
