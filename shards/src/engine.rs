@@ -6,6 +6,7 @@
 //! written at [`Input::WriteLog`], for one turn or for a few. What must not be added here: clocks,
 //! allocation per request, anything that visits every shard in every turn (ticks do, turns do not).
 
+mod announcing;
 mod care;
 mod checkpoint;
 mod courier;
@@ -271,6 +272,7 @@ impl Core {
 
     fn take_requests(&mut self, now: Now, batch: &mut RequestBatch, outputs: &mut Outputs) {
         let deadline = Nanos(now.monotonic.0 + self.config.request_deadline.0);
+        self.announce_requests(batch);
         for number in 0..batch.requests().len() {
             let request = batch.requests()[number];
             let Request { shard, token, is_read, ordered, read_from, .. } = request;
@@ -488,6 +490,9 @@ impl Core {
         } else {
             LeaderView::default()
         };
+        if leads {
+            self.announce_forwarded(header.shard, items);
+        }
         let mut ordinal = 0;
         while let Some(Ok((flags, command))) = items.next_request() {
             let origin = Origin::Remote { to: from, batch: header.batch, ordinal };

@@ -22,6 +22,7 @@ use crate::command::{
 };
 use crate::headroom::HeadroomBuffer;
 use crate::ids::{Millis, Version};
+use crate::raft_log::SPARE_SHARE;
 use crate::store::{Opening, TOUCH_BYTES};
 use crate::transaction;
 
@@ -51,6 +52,9 @@ const SECTION_HEADER_BYTES: usize = 5;
 const COMMANDS_START: usize = HEADER_BYTES + SECTION_HEADER_BYTES + 2;
 /// Bytes behind the last command, at most: touches and a secret.
 const BEHIND_BYTES_MAX: usize = 2 * SECTION_HEADER_BYTES + ENTRY_TOUCHES_MAX * TOUCH_BYTES + 8;
+/// An entry whose length is known has room for touches of no more than one part in so many of it:
+/// with much more the log would keep a copy instead of it.
+const BEHIND_SHARE: usize = 2 * SPARE_SHARE;
 /// The largest buffer that is reserved for the next entry because the last one needed it.
 const RESERVED_BYTES_MAX: usize = 64 << 10;
 
@@ -163,6 +167,18 @@ impl EntryBuilder {
             || is_encoded_transaction(self.encoded())
     }
 
+    /// If a command of `next_bytes` would let it grow, it grows at once for commands of
+    /// `coming_bytes`, that one among them, as far as an entry takes them, and for some touches.
+    pub fn grow_for(&mut self, next_bytes: usize, coming_bytes: usize) {
+        if COMMANDS_START + self.bytes_len() + next_bytes <= self.bytes.capacity() {
+            return;
+        }
+        let commands = (self.bytes_len() + coming_bytes).min(ENTRY_BYTES_MAX);
+        let length = COMMANDS_START + commands.max(self.bytes_len() + next_bytes);
+        let more = length + BEHIND_BYTES_MAX.min(length / BEHIND_SHARE) - self.bytes.len();
+        self.bytes.buffer_mut().reserve_exact(more);
+    }
+
     /// Adds a command as [`Command::encode`] wrote it.
     ///
     /// # Panics
@@ -175,7 +191,9 @@ impl EntryBuilder {
             // A long command is not to be copied once more because touches come behind it.
             let behind = if needed > RESERVED_BYTES_MAX { BEHIND_BYTES_MAX } else { 0 };
             let bytes = self.bytes.buffer_mut();
-            bytes.reserve(self.reserved.max(needed + behind));
+            if bytes.capacity() < needed {
+                bytes.reserve(self.reserved.max(needed + behind));
+            }
             bytes.resize(COMMANDS_START, 0);
         }
         self.bytes.buffer_mut().extend_from_slice(encoded);
@@ -205,6 +223,7 @@ impl EntryBuilder {
         self.reserved = bytes.len().min(RESERVED_BYTES_MAX);
         let end = bytes.buffer_mut();
         if !touches.is_empty() {
+            end.reserve_exact(SECTION_HEADER_BYTES + touches.len());
             end.push(TOUCHES);
             end.extend_from_slice(&(touches.len() as u32).to_le_bytes());
             end.extend_from_slice(touches);

@@ -515,6 +515,11 @@ fn encode_formation(formation: &Formation, out: &mut Vec<u8>) {
 pub struct Items<'a>(&'a [u8]);
 
 impl<'a> Items<'a> {
+    /// Bytes of those that are left.
+    pub fn bytes_len(&self) -> usize {
+        self.0.len()
+    }
+
     /// The next forwarded command: its flags and encoded bytes. `None` at the end, `Err` where the
     /// bytes are not a command.
     pub fn next_request(&mut self) -> Option<Result<(RequestFlags, &'a [u8]), Malformed>> {

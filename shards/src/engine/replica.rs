@@ -128,6 +128,8 @@ pub struct Replica {
     lot: (Term, usize),
     gathered: VecDeque<Gathered>,
     gathered_bytes: usize,
+    /// Bytes of writes that were announced in this turn and not gathered yet.
+    announced_bytes: usize,
     /// Length of the last entry that was proposed: about what the next one will need.
     last_entry_bytes: usize,
     spare_lists: SpareLists,
@@ -196,6 +198,32 @@ impl std::fmt::Debug for Replica {
     }
 }
 
+/// What raft-rs is told about a replica that begins behind `applied`.
+fn raft_config(me: ReplicaId, applied: Index, election_ticks: usize, replication: usize) -> Config {
+    Config {
+        id: me.0,
+        election_tick: election_ticks,
+        heartbeat_tick: heartbeat_ticks(election_ticks),
+        applied: applied.0,
+        max_size_per_msg: MESSAGE_BYTES_MAX,
+        max_inflight_msgs: INFLIGHT_MESSAGES_MAX,
+        check_quorum: true,
+        pre_vote: true,
+        min_election_tick: election_ticks,
+        // Exclusive: the highest lot, and the tick that a mute replica adds.
+        max_election_tick: election_ticks + 2 * replication + 3,
+        read_only_option: match defect::is(Defect::LeaseOfRaftRs) {
+            true => ReadOnlyOption::LeaseBased,
+            false => ReadOnlyOption::Safe,
+        },
+        // Followers learn the commit index with the next append or heartbeat: a message less
+        // per entry and follower.
+        skip_bcast_commit: true,
+        batch_append: true,
+        ..Config::default()
+    }
+}
+
 impl Replica {
     /// A founder of a shard.
     ///
@@ -259,28 +287,7 @@ impl Replica {
         let nodes: Vec<_> = config.placement.replicas(shard).collect();
         let replication = nodes.len();
         let election_ticks = config.election_ticks as usize;
-        let raft_config = Config {
-            id: me.0,
-            election_tick: election_ticks,
-            heartbeat_tick: heartbeat_ticks(election_ticks),
-            applied: applied.0.0,
-            max_size_per_msg: MESSAGE_BYTES_MAX,
-            max_inflight_msgs: INFLIGHT_MESSAGES_MAX,
-            check_quorum: true,
-            pre_vote: true,
-            min_election_tick: election_ticks,
-            // Exclusive: the highest lot, and the tick that a mute replica adds.
-            max_election_tick: election_ticks + 2 * replication + 3,
-            read_only_option: match defect::is(Defect::LeaseOfRaftRs) {
-                true => ReadOnlyOption::LeaseBased,
-                false => ReadOnlyOption::Safe,
-            },
-            // Followers learn the commit index with the next append or heartbeat: a message less
-            // per entry and follower.
-            skip_bcast_commit: true,
-            batch_append: true,
-            ..Config::default()
-        };
+        let raft_config = raft_config(me, applied.0, election_ticks, replication);
         log.make_stubs_from(config.stub_bytes_min);
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let raw = match RawNode::new(&raft_config, log.clone(), &logger) {
@@ -311,6 +318,7 @@ impl Replica {
             lot: (Term(0), 0),
             gathered: VecDeque::new(),
             gathered_bytes: 0,
+            announced_bytes: 0,
             last_entry_bytes: 0,
             spare_lists: SpareLists::default(),
             proposed: VecDeque::new(),
@@ -685,6 +693,7 @@ impl Replica {
                 return false;
             }
             if self.leads() {
+                self.announced_bytes = 0;
                 self.follow_log(now);
                 // Rounds first: an entry that bars reads must be proposed after they came in, and
                 // their index must lie before it.

@@ -4,11 +4,15 @@
 //! when they are proposed is the business of the turn. Gathering a command copies it, and in steady
 //! state allocates nothing: every entry begins with more memory than the last one needed, and
 //! lists of who waits are used again. A long write comes as an entry, and is not copied.
+//!
+//! Writes of kilobytes are [announced](Replica::announce), so that their entry has the right size
+//! from the start. One that is too small is copied to grow, and one that is too large is copied so
+//! that the log holds no more than it counts.
 
 use super::super::{Courier, Origin, Parcel};
 use super::Replica;
 use super::waiting::{Riders, Waiting};
-use crate::entry::{EntryBuilder, EntryReader};
+use crate::entry::{ENTRY_BYTES_MAX, EntryBuilder, EntryReader};
 use crate::ids::{Index, Nanos, Term};
 use crate::reply::Status;
 use crate::store::Opening;
@@ -101,6 +105,11 @@ impl Replica {
         self.proposed_bytes -= forgotten;
     }
 
+    /// Notes that a write of so many bytes is among those that are submitted next.
+    pub fn announce(&mut self, command_bytes: usize) {
+        self.announced_bytes += command_bytes;
+    }
+
     /// Adds a write to the entry that will be proposed next.
     pub(super) fn gather(&mut self, parcel: &Parcel<'_>) {
         let has_room = self
@@ -108,6 +117,13 @@ impl Replica {
             .back()
             .is_some_and(|gathered| gathered.builder.has_room_for(parcel.command));
         if !has_room {
+            // Where entries end early, each would be given room for all that follow it.
+            let is_early = |last: &Gathered| {
+                last.builder.bytes_len() + parcel.command.len() <= ENTRY_BYTES_MAX
+            };
+            if self.gathered.back().is_some_and(is_early) {
+                self.announced_bytes = 0;
+            }
             self.gathered.push_back(Gathered {
                 // With exactly as much, every second entry would be copied to grow.
                 builder: EntryBuilder::with_reserve(self.last_entry_bytes / 2 * 3),
@@ -116,6 +132,10 @@ impl Replica {
             });
         }
         if let Some(gathered) = self.gathered.back_mut() {
+            if self.announced_bytes > 0 {
+                gathered.builder.grow_for(parcel.command.len(), self.announced_bytes);
+                self.announced_bytes = self.announced_bytes.saturating_sub(parcel.command.len());
+            }
             gathered.builder.push(parcel.command);
             gathered.waiting.push(parcel.origin, parcel.deadline);
             gathered.bars_reads |= parcel.ordered;
@@ -132,6 +152,7 @@ impl Replica {
         deadline: Nanos,
     ) {
         self.gathered_bytes += builder.bytes_len();
+        self.announced_bytes = 0;
         let mut waiting = self.spare_lists.take();
         waiting.push(origin, deadline);
         let riders = Riders::default();
