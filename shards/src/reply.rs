@@ -232,6 +232,11 @@ impl Replies {
         }
     }
 
+    /// Bytes of the values that are not long.
+    pub fn short_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// Whether there is use for another buffer for long values.
     pub fn wants_buffer(&self) -> bool {
         self.spare.len() < SPARE_BUFFERS_MAX

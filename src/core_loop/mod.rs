@@ -5,7 +5,8 @@
 //! the clock. What they bring goes into the core's state, and they raise the *turn* ([`turn`]). Its
 //! task is woken behind the tasks that are already runnable, so that one turn takes what all
 //! connections brought that were ready: the work per request is in the batch, the work per turn is
-//! shared.
+//! shared. Only where that has come to much already does a connection's task take the turn before
+//! it brings more ([`turn_size`]).
 //!
 //! The turn hands the batch to the engine, and sends what comes of it: one write for each link,
 //! one for each connection that got replies.
@@ -37,6 +38,7 @@ mod signal;
 mod state;
 mod table;
 mod turn;
+mod turn_size;
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -94,6 +96,7 @@ use shares::Shares;
 use state::State;
 use table::{ConnectionId, Table};
 use turn::FollowUps;
+use turn_size::TurnSize;
 
 #[cfg(test)]
 mod tests;
@@ -257,6 +260,7 @@ fn assemble(start: CoreStart) -> io::Result<Assembled> {
         outputs: Outputs::default(),
         batch: turn::new_batch(),
         shares: Shares::default(),
+        turn_size: TurnSize::default(),
         clients: Table::default(),
         dirty: Vec::new(),
         socket_ring: SocketRing::default(),
@@ -370,7 +374,35 @@ impl Shared {
         }
     }
 
-    fn read_client(&self, id: ConnectionId) -> Next {
+    /// One turn, and the start of what has to follow it. Returns whether another is due at once,
+    /// which is raised then.
+    fn take_turn(self: &Rc<Self>, follow_ups: &mut FollowUps) -> bool {
+        {
+            let mut state = self.state.borrow_mut();
+            state.turn(follow_ups);
+            self.gate.note_reads(state.engine.reads_asked());
+            self.deadline.set(state.next_turn().0);
+        }
+        if std::mem::take(&mut follow_ups.log_asked) {
+            self.log_asked.raise();
+        }
+        for (id, stream) in follow_ups.blocked_clients.drain(..) {
+            spawn(write_on(self.clone(), id, stream));
+        }
+        for pending in follow_ups.pending_links.drain(..) {
+            spawn(attend(self.clone(), pending));
+        }
+        let again = std::mem::take(&mut follow_ups.again);
+        if again {
+            self.turn.raise();
+        }
+        again
+    }
+
+    fn read_client(self: &Rc<Self>, id: ConnectionId) -> Next {
+        if self.state.borrow_mut().begins_turn_early() {
+            self.take_turn(&mut FollowUps::default());
+        }
         let (next, turn_is_due) = self.state.borrow_mut().read_client(id);
         if turn_is_due {
             self.turn.raise();
@@ -524,23 +556,7 @@ async fn run_turns(shared: Rc<Shared>) {
     let mut follow_ups = FollowUps::default();
     loop {
         shared.turn.wait().await;
-        {
-            let mut state = shared.state.borrow_mut();
-            state.turn(&mut follow_ups);
-            shared.gate.note_reads(state.engine.reads_asked());
-            shared.deadline.set(state.next_turn().0);
-        }
-        if std::mem::take(&mut follow_ups.log_asked) {
-            shared.log_asked.raise();
-        }
-        for (id, stream) in follow_ups.blocked_clients.drain(..) {
-            spawn(write_on(shared.clone(), id, stream));
-        }
-        for pending in follow_ups.pending_links.drain(..) {
-            spawn(attend(shared.clone(), pending));
-        }
-        if std::mem::take(&mut follow_ups.again) {
-            shared.turn.raise();
+        if shared.take_turn(&mut follow_ups) {
             // However much there is to do, others are heard in between.
             yield_now().await;
         }

@@ -22,6 +22,7 @@ use super::seats::Seats;
 use super::shares::Shares;
 use super::table::{ConnectionId, Table};
 use super::turn::KEPT_BYTES_MAX;
+use super::turn_size::TurnSize;
 use crate::cluster_map::{ClusterMap, Ownership};
 use crate::commands::scripts::rounds::{Finished, ROUNDS, Rounds};
 use crate::control::messages::{CoreCounters, CoreReport};
@@ -69,6 +70,8 @@ pub struct State {
     pub batch: RequestBatch,
     /// Whose input comes next.
     pub shares: Shares,
+    /// Whether the batch is all that a turn should take.
+    pub turn_size: TurnSize,
     /// Client connections.
     pub clients: Table<Client>,
     /// Connections that have output and are written at the end of the turn.
@@ -396,6 +399,7 @@ impl State {
         self.refresh_now();
         let replies = &mut self.outputs.replies;
         self.shares.answered(replies.headers.len());
+        self.turn_size.note_turn(replies);
         for Outcome { token, reply } in self.pubsub.exchange.take_outcomes() {
             replies.push(Reply::bare(token, Status::Ok), Some(&reply));
         }

@@ -18,6 +18,7 @@ use super::client::{Flushed, Next};
 use super::state::State;
 use super::table::ConnectionId;
 use super::turn::FollowUps;
+use super::turn_size::TURN_BYTES;
 use super::{
     Assembled, CorePorts, CoreStart, NodeBoard, Seats, Shared, assemble, look_after_clients, run,
 };
@@ -720,6 +721,44 @@ fn many_that_are_answered_in_one_turn_get_each_its_own_replies() {
             });
             reading.join().expect("the replies are those to its requests");
         }
+    };
+    let settings = ExecutorSettings { name: "by-hand".to_owned(), cpu: None };
+    start_executor(&settings, test).expect("an executor").join().expect("the test holds");
+}
+
+#[test]
+fn a_turn_does_not_wait_for_all_connections_where_values_have_kilobytes() {
+    let test = || async {
+        let shared = Plan::single().assemble().shared;
+        let mut clients: Vec<_> = (0..100).map(|_| open_by_hand(&shared)).collect();
+        // Returns how many of the requests one turn had at most. No task takes turns here.
+        let mut ask_all = |request: &[u8], reply: &[u8]| {
+            let mut most = 0;
+            for (id, far) in &mut clients {
+                far.write_all(request).expect("written");
+                let before = shared.state.borrow().session_counters.commands;
+                wait_until("the request is taken", || {
+                    shared.read_client(*id);
+                    shared.state.borrow().session_counters.commands > before
+                });
+                most = most.max(shared.state.borrow().batch.requests().len());
+            }
+            for (id, far) in &mut clients {
+                wait_until("it is answered", || {
+                    let mut state = shared.state.borrow_mut();
+                    state.turn(&mut FollowUps::default());
+                    state.clients.get_mut(*id).is_some_and(|client| client.in_flight() == 0)
+                });
+                expect(far, reply);
+            }
+            most
+        };
+        let value = "v".repeat(TURN_BYTES / 40);
+        assert_eq!(ask_all(&set("short", "v"), b"+OK\r\n"), 100);
+        assert_eq!(ask_all(&set("long", &value), b"+OK\r\n"), 40);
+        assert_eq!(ask_all(&get("long"), &bulk(&value)), 100, "nobody knows it yet");
+        assert_eq!(ask_all(&get("long"), &bulk(&value)), 40);
+        assert_eq!(ask_all(&get("short"), &bulk("v")), 60, "one turn tells that it is over");
     };
     let settings = ExecutorSettings { name: "by-hand".to_owned(), cpu: None };
     start_executor(&settings, test).expect("an executor").join().expect("the test holds");

@@ -71,6 +71,11 @@ fn tell_difference(shard: ShardId, difference: &Difference) {
 }
 
 impl State {
+    /// Whether so much was gathered that the caller has to take the turn now.
+    pub fn begins_turn_early(&mut self) -> bool {
+        self.turn_size.begins_early(&self.batch)
+    }
+
     /// One turn. What is left to do is added to `follow_ups`.
     pub fn turn(&mut self, follow_ups: &mut FollowUps) {
         self.begin_input();
