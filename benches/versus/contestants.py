@@ -33,8 +33,8 @@ ETCD_QUOTA_BYTES = 8 << 30
 NETWORKS = itertools.cycle(range(32, 64))
 ANY_CORE_PORT, CORE_PORT, HTTP_PORT = 7400, 7401, 7480
 STOP_SECONDS = 15
-# What an entry with 64 bytes and a time to live counts for against the limit of memory.
-REDIS_ENTRY_BYTES, CORACLE_ENTRY_BYTES = 250, 143
+# What an entry with a time to live counts for against the limit of memory, beside a short value.
+REDIS_ENTRY_BYTES, CORACLE_ENTRY_BYTES = 186, 79
 
 
 class Servers:
@@ -295,6 +295,9 @@ def debian_packages(names):
 
 def contestants(options):
     """Each name with what starts it."""
+    def room(entry_bytes):
+        return str(options.keys * (entry_bytes + options.value_bytes))
+
     always = ("--appendonly", "yes", "--appendfsync", "always")
     # One core leads everything, so its any-core port is the shortest way: unlike the core port it
     # does not look up whether another core leads a key.
@@ -304,7 +307,7 @@ def contestants(options):
         "redis-async": lambda: redis(replicas=2),
         "redis-always": lambda: redis(replicas=2, settings=always),
         "redis-async-full": lambda: redis(replicas=2, settings=(
-            "--maxmemory", str(options.keys * REDIS_ENTRY_BYTES),
+            "--maxmemory", room(REDIS_ENTRY_BYTES),
             "--maxmemory-policy", "allkeys-lru")),
         "memcached": memcached,
         "echo": echo,
@@ -315,7 +318,7 @@ def contestants(options):
         "coracle-one-binary": lambda: coracle(options, "binary", **one),
         "coracle-apart": lambda: coracle(options, "resp", apart=True),
         "coracle": lambda: coracle(options),
-        "coracle-full": lambda: coracle(options, memory=str(options.keys * CORACLE_ENTRY_BYTES),
+        "coracle-full": lambda: coracle(options, memory=room(CORACLE_ENTRY_BYTES),
                                         flags=["--value-bytes-max=64KiB"]),
         "coracle-any": lambda: coracle(options, "resp"),
         "coracle-replicas": lambda: coracle(options, read_from="replica"),
