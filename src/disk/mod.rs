@@ -12,8 +12,8 @@
 //! With `--durability memory` none of this exists.
 //!
 //! Invariants:
-//! - A file with a segment's name has its full length, has been filled once, and is durable with
-//!   its name. Whatever is not yet so has another name.
+//! - A file with a segment's name has its full length and all its blocks, and is durable with its
+//!   name. Whatever is not yet so has another name.
 //! - A write that failed is never repeated: what the disk then holds is unknown, and the core that
 //!   owns the log falls silent. To find no room for a new segment is no such failure, as nothing
 //!   was written; it is tried again until there is room.

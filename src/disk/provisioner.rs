@@ -19,7 +19,7 @@ use std::time::Duration;
 use shards::ids::CoreIndex;
 
 use super::file::SegmentFile;
-use super::segments::{SegmentFiles, is_full};
+use super::segments::{Blocks, SegmentFiles, is_full};
 
 /// How often a segment is tried for which there was no room.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -29,7 +29,7 @@ const REQUESTS_MAX: usize = 8;
 /// What the core asks for.
 #[derive(Debug)]
 enum Request {
-    Provide(u64, u64),
+    Provide(u64, u64, Blocks),
     Release(u64),
 }
 
@@ -93,10 +93,10 @@ impl Provisioner {
     ///
     /// # Errors
     /// If the thread is gone or has more to do than can be.
-    pub fn ask_for(&self, number: u64, bytes: u64) -> io::Result<()> {
+    pub fn ask_for(&self, number: u64, bytes: u64, blocks: Blocks) -> io::Result<()> {
         let gone = || io::Error::other("the thread that makes segments does not answer");
         let requests = self.requests.as_ref().ok_or_else(gone)?;
-        requests.try_send(Request::Provide(number, bytes)).map_err(|_| gone())
+        requests.try_send(Request::Provide(number, bytes, blocks)).map_err(|_| gone())
     }
 
     /// Gives back all segments below `before`.
@@ -137,8 +137,8 @@ impl Drop for Provisioner {
 struct Work {
     core: CoreIndex,
     files: SegmentFiles,
-    /// Numbers and lengths.
-    wanted: VecDeque<(u64, u64)>,
+    /// Segments by number and length.
+    wanted: VecDeque<(u64, u64, Blocks)>,
     outgoing: flume::Sender<Provided>,
     counts: Arc<FileCounts>,
 }
@@ -151,7 +151,9 @@ impl Work {
                 false => incoming.recv_timeout(RETRY_INTERVAL),
             };
             match request {
-                Ok(Request::Provide(number, bytes)) => self.wanted.push_back((number, bytes)),
+                Ok(Request::Provide(number, bytes, blocks)) => {
+                    self.wanted.push_back((number, bytes, blocks))
+                }
                 Ok(Request::Release(before)) => self.release(before),
                 Err(flume::RecvTimeoutError::Timeout) => {}
                 Err(flume::RecvTimeoutError::Disconnected) => return,
@@ -162,8 +164,8 @@ impl Work {
     }
 
     fn provide(&mut self) {
-        while let Some(&(number, bytes)) = self.wanted.front() {
-            let path = self.files.provide(number, bytes);
+        while let Some(&(number, bytes, blocks)) = self.wanted.front() {
+            let path = self.files.provide(number, bytes, blocks);
             let result = path.and_then(|path| SegmentFile::open(&path));
             match &result {
                 Err(error) if is_full(error) => return self.note_full(number, error),

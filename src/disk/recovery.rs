@@ -26,7 +26,7 @@ use shards::ids::{CoreIndex, NodeId, ShardId};
 use shards::wal::{self, LogIdentity, ReadError, Recovered, RecoveredReplica, Segment};
 
 use super::data_directory::{DataDirectory, DataDirectoryError, Layout};
-use super::segments::{self, SegmentFiles, SegmentName};
+use super::segments::{self, Blocks, SegmentFiles, SegmentName};
 
 /// How long a write of a process that was killed may still be under way.
 const WRITE_DEADLINE: Duration = Duration::from_secs(30);
@@ -318,7 +318,7 @@ fn write_log(
         let file = match current.take_if(|(number, _)| *number == segment) {
             Some((_, file)) => file,
             None => {
-                let path = files.provide(segment, segment_bytes)?;
+                let path = files.provide(segment, segment_bytes, Blocks::Reserved)?;
                 File::options().write(true).open(path)?
             }
         };

@@ -1,11 +1,10 @@
 //! The files of one core's log, created, recycled and removed by calls that block.
 //!
 //! A segment is `<number>-<bytes>.log`; the length in the name tells a file that was cut short. A
-//! file becomes one in three steps: it is made under a name of its own and filled with zeroes, so
-//! that its blocks are allocated and a later write changes nothing but them; it is synced, under a
-//! name that says it is spare; it is renamed to its number, and the directory is synced. A released
-//! segment becomes a spare again by a rename, without being filled: its old content does no harm,
-//! because every frame names its segment.
+//! file becomes one in three steps: it is made under a name of its own, with all its [`Blocks`]; it
+//! is synced, under a name that says it is spare; it is renamed to its number, and the directory is
+//! synced. A released segment becomes a spare again by a rename, without being filled: its old
+//! content does no harm, because every frame names its segment.
 //!
 //! Invariants: segments are removed in the order of their numbers, so that what a crash leaves is
 //! the end of the log and never one with a hole. Not more spares are kept than segments are in use
@@ -14,10 +13,11 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use rustix::fs::{FallocateFlags, fallocate};
+use rustix::io::Errno;
 use shards::wal::BLOCK_BYTES;
 
 use super::file::open_direct;
@@ -32,6 +32,15 @@ const FILL_BYTES: usize = 256 << 10;
 const FILL_PAUSE: u32 = 2;
 /// See [`FILL_PAUSE`].
 const FILL_PAUSE_MAX: Duration = Duration::from_millis(2);
+
+/// What is done to the blocks of a new file. Either way they are its own, and read as zeroes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Blocks {
+    /// They are written once, so that a later write changes nothing but them.
+    Filled,
+    /// They are only set aside. Each later write has the file system note that they are in use.
+    Reserved,
+}
 
 /// The files of one core's log.
 #[derive(Debug)]
@@ -121,11 +130,12 @@ impl SegmentFiles {
     }
 
     /// Makes the segment `number` ready to be written, with `bytes` bytes, unless it is, and
-    /// returns its path. An existing file of another length is replaced.
+    /// returns its path. An existing file of another length is replaced. `blocks` counts only where
+    /// there is no spare.
     ///
     /// # Errors
     /// If the file cannot be made; see [`is_full`].
-    pub fn provide(&mut self, number: u64, bytes: u64) -> io::Result<PathBuf> {
+    pub fn provide(&mut self, number: u64, bytes: u64, blocks: Blocks) -> io::Result<PathBuf> {
         let segment = SegmentName::new(&self.directory, number, bytes);
         let path = segment.path.clone();
         match self.segments.remove(&number) {
@@ -142,7 +152,7 @@ impl SegmentFiles {
         }
         let spare = match self.spares.last() {
             Some(spare) if bytes == self.segment_bytes => spare.clone(),
-            _ => self.make_spare(bytes)?,
+            _ => self.make_spare(bytes, blocks)?,
         };
         fs::rename(&spare, &path)?;
         self.spares.retain(|known| *known != spare);
@@ -197,9 +207,9 @@ impl SegmentFiles {
         self.directory.join(format!("spare-{:010}{suffix}", self.next_spare))
     }
 
-    fn make_spare(&mut self, bytes: u64) -> io::Result<PathBuf> {
+    fn make_spare(&mut self, bytes: u64, blocks: Blocks) -> io::Result<PathBuf> {
         let (incomplete, spare) = (self.spare_path(".incomplete"), self.spare_path(""));
-        if let Err(error) = make_filled(&incomplete, bytes) {
+        if let Err(error) = make_file(&incomplete, bytes, blocks) {
             // It is named so that nobody takes it for a segment, should this fail too.
             let _ = fs::remove_file(&incomplete);
             return Err(error);
@@ -215,22 +225,24 @@ pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Makes a file with so many zero bytes in allocated, written blocks, and syncs it.
+/// Makes a file with so many zero bytes, and syncs it.
+fn make_file(path: &Path, bytes: u64, blocks: Blocks) -> io::Result<()> {
+    let file = File::options().write(true).create(true).truncate(true).open(path)?;
+    match (fallocate(&file, FallocateFlags::empty(), 0, bytes), blocks) {
+        (Ok(()), Blocks::Reserved) => {}
+        // A file system that cannot reserve blocks allocates them while the zeroes are written.
+        (Ok(()), Blocks::Filled) | (Err(Errno::OPNOTSUPP | Errno::NOSYS), _) => fill(path, bytes)?,
+        (Err(error), _) => return Err(error.into()),
+    }
+    file.sync_all()
+}
+
+/// Writes so many zeroes to a file.
 ///
 /// The log is written to the same disk meanwhile, and a write that is to be durable waits for what
 /// the disk was given before. So it gets the zeroes piece by piece: all at once they held up the
 /// log for tens of milliseconds.
-fn make_filled(path: &Path, bytes: u64) -> io::Result<()> {
-    let file = File::options().write(true).create(true).truncate(true).open(path)?;
-    let length = i64::try_from(bytes).map_err(io::Error::other)?;
-    // SAFETY: a plain system call on a descriptor that lives until the end of this function.
-    if unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, length) } != 0 {
-        let error = io::Error::last_os_error();
-        // A file system without it allocates while the zeroes are written.
-        if !matches!(error.raw_os_error(), Some(libc::EOPNOTSUPP | libc::ENOSYS)) {
-            return Err(error);
-        }
-    }
+fn fill(path: &Path, bytes: u64) -> io::Result<()> {
     let mut file = open_direct(path, 0)?;
     let room = vec![0; FILL_BYTES + BLOCK_BYTES];
     let zeroes = &room[room.as_ptr().align_offset(BLOCK_BYTES)..][..FILL_BYTES];
@@ -242,7 +254,7 @@ fn make_filled(path: &Path, bytes: u64) -> io::Result<()> {
         std::thread::sleep((began.elapsed() * FILL_PAUSE).min(FILL_PAUSE_MAX));
         left -= piece;
     }
-    file.sync_all()
+    Ok(())
 }
 
 #[cfg(test)]
@@ -269,7 +281,7 @@ mod tests {
     fn a_segment_has_its_length_and_its_blocks_from_the_start() {
         use std::os::unix::fs::MetadataExt as _;
         let directory = tempfile::tempdir().expect("a directory");
-        let path = open(directory.path()).provide(3, BYTES).expect("room");
+        let path = open(directory.path()).provide(3, BYTES, Blocks::Filled).expect("room");
         let metadata = fs::metadata(&path).expect("the file");
         assert_eq!(metadata.len(), BYTES);
         assert!(metadata.blocks() * 512 >= BYTES, "the blocks are allocated");
@@ -281,12 +293,12 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let mut files = open(directory.path());
         for number in 1..=6 {
-            let path = files.provide(number, BYTES).expect("room");
+            let path = files.provide(number, BYTES, Blocks::Filled).expect("room");
             fs::write(&path, vec![number as u8; BYTES as usize]).expect("a write");
         }
         assert_eq!(files.release(6).expect("a release"), 5);
         assert_eq!((files.segments(), files.spares()), (1, SPARES_MIN));
-        let path = files.provide(7, BYTES).expect("room");
+        let path = files.provide(7, BYTES, Blocks::Filled).expect("room");
         let content = fs::read(&path).expect("the file");
         assert_eq!(content.len() as u64, BYTES);
         assert!((1..6).contains(&content[0]), "it is one of the released");
@@ -301,7 +313,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let mut files = open(directory.path());
         for number in 0..12 {
-            files.provide(number, BYTES).expect("room");
+            files.provide(number, BYTES, Blocks::Filled).expect("room");
         }
         files.release(8).expect("a release");
         assert_eq!((files.segments(), files.spares()), (4, 4));
@@ -313,9 +325,9 @@ mod tests {
     fn what_a_crash_left_half_made_is_removed_and_the_rest_is_used_again() {
         let directory = tempfile::tempdir().expect("a directory");
         let mut files = open(directory.path());
-        files.provide(1, BYTES).expect("room");
-        files.provide(2, BYTES).expect("room");
-        files.provide(3, BYTES).expect("room");
+        files.provide(1, BYTES, Blocks::Filled).expect("room");
+        files.provide(2, BYTES, Blocks::Filled).expect("room");
+        files.provide(3, BYTES, Blocks::Filled).expect("room");
         assert_eq!(files.release(2).expect("a release"), 1);
         let at = |name: &str| directory.path().join(name);
         fs::write(at("spare-0000000009.incomplete"), b"half").expect("a write");
@@ -323,9 +335,9 @@ mod tests {
         fs::write(at("not-ours"), b"").expect("a write");
         let mut files = open(directory.path());
         assert_eq!((files.segments(), files.spares()), (2, 1));
-        files.provide(3, BYTES).expect("it is there");
-        files.provide(4, BYTES).expect("the spare");
-        files.provide(5, BYTES).expect("room");
+        files.provide(3, BYTES, Blocks::Filled).expect("it is there");
+        files.provide(4, BYTES, Blocks::Filled).expect("the spare");
+        files.provide(5, BYTES, Blocks::Filled).expect("room");
         let listed = list(directory.path()).expect("a list");
         let numbers: Vec<u64> = listed.iter().map(|segment| segment.number).collect();
         assert_eq!(numbers, [2, 3, 4, 5]);
@@ -337,13 +349,13 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let mut before = SegmentFiles::open(directory.path(), BYTES / 2).expect("a directory");
         for number in 1..=3 {
-            before.provide(number, BYTES / 2).expect("room");
+            before.provide(number, BYTES / 2, Blocks::Filled).expect("room");
         }
         let mut files = open(directory.path());
-        files.provide(4, BYTES).expect("room");
+        files.provide(4, BYTES, Blocks::Filled).expect("room");
         assert_eq!(files.release(3).expect("a release"), 2);
         assert_eq!((files.segments(), files.spares()), (2, 0));
-        let path = files.provide(3, BYTES).expect("room");
+        let path = files.provide(3, BYTES, Blocks::Filled).expect("room");
         assert_eq!(fs::metadata(path).expect("the file").len(), BYTES);
     }
 
@@ -351,10 +363,10 @@ mod tests {
     fn a_longer_segment_takes_the_place_of_one_that_was_made_too_short() {
         let directory = tempfile::tempdir().expect("a directory");
         let mut files = open(directory.path());
-        files.provide(1, BYTES).expect("room");
-        let path = files.provide(1, 3 * BYTES).expect("room");
+        files.provide(1, BYTES, Blocks::Filled).expect("room");
+        let path = files.provide(1, 3 * BYTES, Blocks::Filled).expect("room");
         assert_eq!(fs::metadata(&path).expect("the file").len(), 3 * BYTES);
-        files.provide(2, BYTES).expect("room");
+        files.provide(2, BYTES, Blocks::Filled).expect("room");
         assert_eq!(files.release(2).expect("a release"), 1);
         assert_eq!((files.segments(), files.spares()), (1, 0));
         assert_eq!(names(directory.path()), ["0000000002-65536.log"]);
@@ -365,6 +377,6 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let mut files = open(directory.path());
         fs::remove_dir(directory.path()).expect("an empty directory");
-        assert!(!is_full(&files.provide(1, BYTES).expect_err("no directory")));
+        assert!(!is_full(&files.provide(1, BYTES, Blocks::Filled).expect_err("no directory")));
     }
 }

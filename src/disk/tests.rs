@@ -3,11 +3,13 @@
 use std::ffi::CString;
 use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use rustix::fs::FallocateFlags;
 use shards::contract::{CoreConfig, Durability, ReadMode, SCRUB_PASS_MIN, STUB_BYTES_MIN};
 use shards::ids::{CoreIndex, Millis, Nanos, NodeId};
 use shards::placement::Placement;
@@ -17,7 +19,7 @@ use super::data_directory::DataDirectory;
 use super::file::SegmentFile;
 use super::provisioner::FileCounts;
 use super::recovery::{RecoveryError, cluster_identity, recover};
-use super::segments::{self, SegmentFiles};
+use super::segments::{self, Blocks, SegmentFiles};
 use super::writer::{LogWrite, LogWriter};
 use crate::net::readiness::ReadySet;
 use crate::net::runtime::{ExecutorSettings, start_executor};
@@ -80,6 +82,35 @@ fn what_was_written_is_in_the_file_of_its_segment() {
     let left = segments::list(directory.path()).expect("a list");
     let numbers: Vec<u64> = left.iter().map(|segment| segment.number).collect();
     assert_eq!(numbers, [7, 8, 9, 10], "the released are gone, and the next one is ready");
+}
+
+/// Whether the file system says that anything was ever written to a file.
+fn has_data(path: &Path) -> bool {
+    let file = fs::File::open(path).expect("the file");
+    rustix::fs::seek(&file, rustix::fs::SeekFrom::Data(0)).is_ok()
+}
+
+#[test]
+fn the_next_segment_is_filled_with_zeroes_only_where_writes_are_short() {
+    let directory = tempfile::tempdir().expect("a directory");
+    // Some file systems do not tell blocks that are set aside from those that are written.
+    let reserved = directory.path().join("reserved");
+    let file = fs::File::create(&reserved).expect("a file");
+    let is_reserved = rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, BYTES).is_ok();
+    let looks_filled = !is_reserved || has_data(&reserved);
+    for (write_bytes, is_filled) in [(BYTES / 2, true), (BYTES, looks_filled)] {
+        let directory = tempfile::tempdir().expect("a directory");
+        with_writer(directory.path(), async move |mut writer| {
+            let bytes = vec![1; write_bytes as usize];
+            for at in (0..3 * BYTES).step_by(bytes.len()) {
+                writer.write(block(1 + at / BYTES, at % BYTES, &bytes)).await.expect("a write");
+            }
+        });
+        let next = path(directory.path(), 4);
+        assert_eq!(has_data(&next), is_filled, "after writes of {write_bytes} bytes");
+        assert!(fs::metadata(&next).expect("the file").blocks() * 512 >= BYTES, "it has its room");
+        assert_eq!(fs::read(&next).expect("the file"), [0; BYTES as usize]);
+    }
 }
 
 #[test]
@@ -306,7 +337,7 @@ fn a_log_is_not_read_while_a_write_of_a_killed_process_is_under_way() {
 fn a_segment_that_is_being_written_is_locked() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut files = SegmentFiles::open(directory.path(), BYTES).expect("a directory");
-    files.provide(1, BYTES).expect("room");
+    files.provide(1, BYTES, Blocks::Filled).expect("room");
     let home = directory.path().to_owned();
     with_writer(directory.path(), async move |mut writer| {
         let bytes = vec![1; BLOCK as usize];

@@ -18,8 +18,13 @@ use shards::ids::CoreIndex;
 use super::file::SegmentFile;
 use super::provisioner::{FileCounts, Provisioner};
 use super::ring::DiskRing;
+use super::segments::Blocks;
 use crate::net::outside::Outside;
 use crate::net::readiness::ReadySet;
+
+/// Where writes are so long on average, new segments are not filled: their share of the zeroes
+/// would keep the disk for longer than the file system's note that each of them needs without.
+const LONG_WRITE_BYTES: u64 = 64 << 10;
 
 /// What a core's log has done. All but the gauges only grow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -68,6 +73,8 @@ pub struct LogWriter {
     ready: BTreeMap<(u64, u64), SegmentFile>,
     /// The segment asked for ahead of need.
     ahead: Option<u64>,
+    /// How many writes went to the current segment.
+    writes: u64,
 }
 
 /// A write: whole blocks at a place in a segment.
@@ -104,6 +111,7 @@ impl LogWriter {
             current: None,
             ready: BTreeMap::new(),
             ahead: None,
+            writes: 0,
         })
     }
 
@@ -127,6 +135,7 @@ impl LogWriter {
         let Some((_, file)) = &self.current else {
             return Err(io::Error::other("the segment is not open"));
         };
+        self.writes += 1;
         let began = Instant::now();
         file.write(&self.ring, write.offset, write.bytes).await?;
         Ok(u64::try_from(began.elapsed().as_nanos()).unwrap_or(u64::MAX))
@@ -150,9 +159,14 @@ impl LogWriter {
             return Ok(());
         }
         self.current = None;
+        let blocks = match std::mem::take(&mut self.writes) {
+            0 => Blocks::Filled,
+            writes if self.segment_bytes / writes < LONG_WRITE_BYTES => Blocks::Filled,
+            _ => Blocks::Reserved,
+        };
         // What was asked for ahead is of the usual length.
         if self.ahead != Some(number) || bytes != self.segment_bytes {
-            self.provisioner.ask_for(number, bytes)?;
+            self.provisioner.ask_for(number, bytes, blocks)?;
         }
         let file = loop {
             if let Some(file) = self.ready.remove(&(number, bytes)) {
@@ -163,7 +177,7 @@ impl LogWriter {
         };
         self.ready.retain(|&(ready, _), _| ready > number);
         self.current = Some((number, file));
-        self.provisioner.ask_for(number + 1, self.segment_bytes)?;
+        self.provisioner.ask_for(number + 1, self.segment_bytes, blocks)?;
         self.ahead = Some(number + 1);
         Ok(())
     }
