@@ -334,7 +334,7 @@ impl Cluster {
         for operation in disk.drain(..) {
             if let DiskOperation::Write { id, bytes, .. } = operation {
                 node.written.push(id);
-                node.outputs.recycle(bytes);
+                node.outputs.written = bytes;
             }
         }
         node.outputs.disk = disk;

@@ -331,6 +331,8 @@ pub struct Outputs {
     pub watched: Vec<Watched>,
     /// Spare buffers for frames.
     pub spare: Vec<Vec<u8>>,
+    /// The bytes of the last write to the log, which the driver puts here for their memory.
+    pub written: Vec<u8>,
     /// When the engine wants its next [`Input::EndOfTurn`], at the latest.
     pub next_deadline: Nanos,
 }

@@ -9,6 +9,7 @@
 mod announcing;
 mod care;
 mod checkpoint;
+mod checkpoint_plan;
 mod courier;
 mod follower_reads;
 mod formation;
@@ -754,7 +755,7 @@ impl Core {
     fn write_log(&mut self, outputs: &mut Outputs) {
         if std::mem::take(&mut outputs.log_is_due) {
             self.pump_checkpoint();
-            outputs.disk.extend(self.journal.next_write(&mut outputs.spare));
+            outputs.disk.extend(self.journal.next_write(std::mem::take(&mut outputs.written)));
         }
     }
 

@@ -89,7 +89,7 @@ impl State {
             self.step(Input::DiskRoom(room_bytes));
         }
         self.step(Input::Disk { id, result });
-        self.outputs.recycle(bytes);
+        self.outputs.written = bytes;
     }
 }
 

@@ -1,11 +1,10 @@
 //! Checkpoints of the core's own replicas, into its log.
 //!
-//! The shard that holds the oldest segment goes first, until the log is short enough again. A part
-//! goes with each write, and a completed write asks for the next, so that the disk sets the pace.
+//! [The plan](super::checkpoint_plan) says whose begins when. A part goes with each write, and a
+//! completed write asks for the next, so that a disk with time to spare is soon done with it.
 //!
-//! Nothing can be released before all shards that stand in the oldest segment have their
-//! checkpoints, and at worst those are all shards. So each write takes along more of a checkpoint
-//! than it has of anything else: the log comes to an end of its growth however much is written.
+//! On a disk without, each write takes along at least as much of a checkpoint as it has of anything
+//! else: the log comes to an end of its growth however much is written.
 
 use super::Core;
 use super::homes::{Home, Member};
@@ -13,8 +12,6 @@ use super::journal::CheckpointUnderWay;
 use crate::store::SnapshotProgress;
 use crate::wal::{ReplicaRecord, Stage};
 
-/// Bytes of a checkpoint that go with a write for each other byte in it.
-pub(super) const PACE: usize = 3;
 /// Bytes of a checkpoint that go with a write at least. They cost hardly more than a few.
 const SHARE_BYTES_MIN: usize = 128 << 10;
 
@@ -26,13 +23,16 @@ impl Core {
     }
 
     fn begin_checkpoints(&mut self) {
-        while self.journal.is_checkpoint_due() && self.begin_checkpoint().is_some() {}
+        while self.begin_checkpoint().is_some() {}
     }
 
-    /// Begins the checkpoint of the shard that holds the oldest segment, if it can have one.
+    /// Begins the next checkpoint that is due, if its shard can have one.
     fn begin_checkpoint(&mut self) -> Option<()> {
+        let stores = self.inhabited.iter().filter_map(|&shard| {
+            Some((shard, self.homes[usize::from(shard.0)].as_ref()?.store_bytes()))
+        });
+        let (shard, pace) = self.journal.next_checkpoint(stores)?;
         let writer = self.journal.writer()?;
-        let shard = writer.oldest_shard()?;
         let home = self.homes.get_mut(usize::from(shard.0))?.as_mut()?;
         let head = match &mut home.member {
             Member::Replica(replica) => replica.begin_checkpoint(),
@@ -43,7 +43,7 @@ impl Core {
                 let generation = replica
                     .with_unapplied(|entries| writer.begin_checkpoint(shard, &head, entries));
                 let store_bytes = replica.store().bytes();
-                let begun = CheckpointUnderWay { shard, generation, store_bytes };
+                let begun = CheckpointUnderWay { shard, generation, store_bytes, pace };
                 self.journal.checkpoints.push_back(begun);
             }
             (Member::Replica(replica), None) if replica.formation().is_some() => {
@@ -60,10 +60,13 @@ impl Core {
     pub(super) fn pump_checkpoint(&mut self) {
         let Some(writer) = self.journal.writer() else { return };
         let beside_bytes = writer.next_frame_bytes();
-        let full_bytes = beside_bytes + (PACE * beside_bytes).max(SHARE_BYTES_MIN);
+        // What a frame leaves of a segment because it does not fit is as good as written.
+        let bytes_max = writer.next_frame_bytes_max().unwrap_or(usize::MAX);
         loop {
             self.begin_checkpoints();
             let Some(&under_way) = self.journal.checkpoints.front() else { return };
+            let share_bytes = self.journal.pace().factor() as usize * beside_bytes;
+            let full_bytes = bytes_max.min(beside_bytes + share_bytes.max(SHARE_BYTES_MIN));
             let Some(writer) = self.journal.writer() else { return };
             writer.want();
             let left_bytes = full_bytes.saturating_sub(writer.next_frame_bytes());
@@ -120,6 +123,9 @@ mod tests {
     static VALUE: [u8; 30_000] = [1; 30_000];
     /// Requests that its clients have under way, which are more than a frame of the log takes.
     const UNDER_WAY: usize = 40;
+    /// So few that several frames fit into a segment, as they usually do.
+    const FEW: usize = 7;
+    const ALL_BYTES: u64 = (KEYS * VALUE.len()) as u64;
 
     /// A node of one core, whose disk carries out everything at once.
     struct Alone {
@@ -128,6 +134,8 @@ mod tests {
         shards: u16,
         next_key: usize,
         disk_bytes: u64,
+        /// The length of each write.
+        writes: Vec<usize>,
     }
 
     impl Alone {
@@ -136,8 +144,14 @@ mod tests {
             let (segment_bytes, shard_bytes_max) = (SEGMENT_BYTES, 32 << 20);
             let config = CoreConfig { placement, segment_bytes, shard_bytes_max, ..config() };
             let core = Core::new(config);
-            let mut alone =
-                Alone { core, now: Now::default(), shards, next_key: 0, disk_bytes: u64::MAX };
+            let mut alone = Alone {
+                core,
+                now: Now::default(),
+                shards,
+                next_key: 0,
+                disk_bytes: u64::MAX,
+                writes: Vec::new(),
+            };
             while !(0..shards).all(|shard| alone.core.leads(ShardId(shard))) {
                 alone.write(0);
             }
@@ -162,13 +176,14 @@ mod tests {
                 batch.push(shard, Token::default(), false, &command);
             }
             self.now.monotonic.0 += 2_000_000;
-            let room_bytes = self.disk_bytes - self.log_bytes();
+            let room_bytes = self.disk_bytes.saturating_sub(self.log_bytes());
             self.core.step(self.now, Input::DiskRoom(room_bytes), &mut outputs);
             self.core.step(self.now, Input::Requests(&mut batch), &mut outputs);
             self.core.step(self.now, Input::EndOfTurn, &mut outputs);
             self.core.step(self.now, Input::WriteLog, &mut outputs);
             for operation in std::mem::take(&mut outputs.disk) {
-                if let DiskOperation::Write { id, .. } = operation {
+                if let DiskOperation::Write { id, bytes, .. } = operation {
+                    self.writes.push(bytes.len());
                     self.core.step(self.now, Input::Disk { id, result: Ok(()) }, &mut outputs);
                 }
             }
@@ -176,6 +191,13 @@ mod tests {
             let replies = &outputs.replies.headers;
             assert!(replies.iter().all(|reply| reply.status == Status::Ok));
             replies.len()
+        }
+
+        /// Writes `each` values at a time until it has written `values` in its life.
+        fn write_until(&mut self, values: usize, each: usize) {
+            while self.next_key < values {
+                self.write(each);
+            }
         }
 
         fn log_bytes(&mut self) -> u64 {
@@ -198,18 +220,56 @@ mod tests {
                 );
             }
             assert!(longest > 2 * alone.core.store_bytes(), "nothing had to be made shorter");
-            for _ in 0..1_000 {
-                alone.write(0);
-            }
-            assert!(alone.log_bytes() <= 2 * alone.core.store_bytes(), "it stays longer than due");
         }
+    }
+
+    #[test]
+    fn a_log_that_nobody_writes_to_comes_to_rest_however_small_the_disk() {
+        for disk_bytes in [u64::MAX, 5 * ALL_BYTES / 2] {
+            let mut alone = Alone::new(8);
+            alone.disk_bytes = disk_bytes;
+            alone.write_until(4 * KEYS, FEW);
+            (0..500).for_each(|_| _ = alone.write(0));
+            alone.writes.clear();
+            (0..100).for_each(|_| _ = alone.write(0));
+            assert_eq!(alone.writes, [], "on a disk of {disk_bytes} bytes");
+        }
+    }
+
+    #[test]
+    fn checkpoints_cost_less_than_what_is_written_and_take_half_of_a_write_at_most() {
+        for (shards, percent_max) in [(3, 195), (8, 175), (32, 160)] {
+            let mut alone = Alone::new(shards);
+            // The shards of a new log stand in one segment, and have to hurry once.
+            alone.write_until(7 * KEYS, FEW);
+            alone.writes.clear();
+            alone.write_until(19 * KEYS, FEW);
+            let percent = 100 * alone.writes.iter().sum::<usize>() as u64 / (12 * ALL_BYTES);
+            assert!(percent <= percent_max, "{shards} shards: {percent} % are written");
+            let hurried = alone.writes.iter().filter(|&&bytes| bytes > 3 * FEW * VALUE.len());
+            assert!(hurried.count() <= alone.writes.len() / 100, "{shards} shards");
+        }
+    }
+
+    #[test]
+    fn a_checkpoint_fills_the_segment_that_its_usual_share_would_not_fit_into() {
+        let mut alone = Alone::new(8);
+        // On such a disk checkpoints never end, and a frame with its share takes 0.6 MB.
+        alone.disk_bytes = 3 * ALL_BYTES;
+        alone.write_until(3 * KEYS, 5);
+        alone.writes.clear();
+        let first = alone.core.journal.writer().expect("a log").segment();
+        alone.write_until(5 * KEYS, 5);
+        let segments = alone.core.journal.writer().expect("a log").segment() - first;
+        let written_bytes = alone.writes.iter().sum::<usize>() as u64;
+        assert!(written_bytes > segments * SEGMENT_BYTES * 9 / 10, "{written_bytes} in {segments}");
     }
 
     #[test]
     fn where_the_disk_is_small_room_is_made_before_it_is_full() {
         for shards in [1, 8] {
             let mut alone = Alone::new(shards);
-            alone.disk_bytes = 3 * (KEYS * VALUE.len()) as u64 + SEGMENT_BYTES;
+            alone.disk_bytes = 3 * ALL_BYTES + SEGMENT_BYTES;
             let mut answered = UNDER_WAY;
             while alone.next_key < 12 * KEYS {
                 answered = alone.write(answered);

@@ -78,6 +78,14 @@ impl Home {
         *self = Home { heard_epoch, rebuilding_since, ..Home::outsider(config, shard, random) };
     }
 
+    /// Bytes that its store holds.
+    pub(super) fn store_bytes(&self) -> u64 {
+        match &self.member {
+            Member::Replica(replica) => replica.store().bytes(),
+            Member::Outsider(_) => 0,
+        }
+    }
+
     /// Whether the replica is what it should be.
     pub(super) fn health(&self) -> Health {
         match (&self.member, self.rebuilding_since) {

@@ -4,25 +4,18 @@
 //! Otherwise the records of a turn go to the [`Writer`], and whoever must not act before they are
 //! durable waits here. Writes complete in order, and therefore so do those who wait.
 //!
-//! It also decides when a shard's checkpoint is due: when the log has outgrown the stores. One is
-//! written at a time, a part of it with each write.
+//! It also keeps the checkpoints that are [due](super::checkpoint_plan), and those that have begun.
+//! One is written at a time, a part of it with each write.
 
 use std::collections::VecDeque;
 
-use super::checkpoint::PACE;
+use super::checkpoint_plan::{self, Due, Holder, LogLimits, Pace};
 use super::frames::Message;
 use super::replica::{Persisting, Replica};
 use crate::contract::{CoreConfig, DiskOperation, Durability};
 use crate::ids::{NodeId, ShardId};
 use crate::wal::{BatchNumber, Recovered, Writer};
 
-/// A log of fewer segments than this is never too long.
-const SEGMENTS_MIN: u64 = 4;
-/// The log may grow to so many times what the stores hold. Each checkpoint of everything then
-/// makes room for as much new data as it costs itself.
-const GROWTH: u64 = 2;
-/// Segments that checkpoints of everything may need beside their own length.
-const SEGMENTS_SPARED: u64 = 2;
 /// Ticks for which a write may be under way before this core hands its leaderships over (500 ms):
 /// nothing that it proposes can be applied before its own disk has it.
 const STALLED_TICKS: u32 = 10;
@@ -45,6 +38,8 @@ pub struct CheckpointUnderWay {
     pub generation: u64,
     /// Bytes that its store held at the beginning.
     pub store_bytes: u64,
+    /// How fast it and those before it have to be written.
+    pub pace: Pace,
 }
 
 /// See the module's description.
@@ -56,8 +51,10 @@ pub struct Journal {
     pub checkpoints: VecDeque<CheckpointUnderWay>,
     /// By how much the log may still grow before the disk is full.
     pub room_bytes: u64,
-    /// What the log may come to, in bytes, until a checkpoint is due.
-    allowed_bytes: u64,
+    limits: LogLimits,
+    /// Checkpoints that are to begin, as of the segment `planned_in` and of the last tick.
+    due: VecDeque<Due>,
+    planned_in: Option<u64>,
     busy_ticks: u32,
 }
 
@@ -73,7 +70,9 @@ impl Journal {
             waiting: VecDeque::new(),
             checkpoints: VecDeque::new(),
             room_bytes: u64::MAX,
-            allowed_bytes: u64::MAX,
+            limits: LogLimits::NONE,
+            due: VecDeque::new(),
+            planned_in: None,
             busy_ticks: 0,
         }
     }
@@ -147,20 +146,46 @@ impl Journal {
             true => self.busy_ticks.saturating_add(1),
             false => 0,
         };
-        self.allowed_bytes = allowed_bytes(
-            store_bytes,
-            segment_bytes,
-            writer.live_bytes().saturating_add(self.room_bytes),
-        );
+        let disk_bytes = writer.live_bytes().saturating_add(self.room_bytes);
+        self.limits = LogLimits::new(store_bytes, segment_bytes, disk_bytes);
+        self.planned_in = None;
     }
 
-    /// Whether the log is too long, and not enough is being done about it. A checkpoint begins
-    /// behind everything that waits to be written. Were it alone, that would go without one.
-    pub fn is_checkpoint_due(&self) -> bool {
-        let Some(writer) = &self.writer else { return false };
+    /// The checkpoint that is to begin now, and its pace. `stores` tells what each shard's holds,
+    /// in bytes; it is gone through once for each segment and tick at most.
+    ///
+    /// A checkpoint begins behind everything that waits to be written. So it does not wait for the
+    /// end of those before it if they will have ended by then: that would go without one.
+    pub fn next_checkpoint(
+        &mut self,
+        stores: impl Iterator<Item = (ShardId, u64)>,
+    ) -> Option<(ShardId, Pace)> {
+        let writer = self.writer.as_ref()?;
+        if writer.live_bytes() <= self.limits.free_bytes {
+            return None;
+        }
+        if self.planned_in.replace(writer.segment()) != Some(writer.segment()) {
+            let holders = stores.filter_map(|(shard, store_bytes)| {
+                Some(Holder { shard, reach_bytes: writer.reach_bytes(shard)?, store_bytes })
+            });
+            self.due = checkpoint_plan::plan(holders.collect(), self.limits);
+        }
+        // Who has got a checkpoint since, by the plan or as a snapshot from elsewhere, is done.
+        while writer.reach_bytes(self.due.front()?.holder.shard)
+            != Some(self.due[0].holder.reach_bytes)
+        {
+            self.due.pop_front();
+        }
         let begun_bytes: u64 = self.checkpoints.iter().map(|begun| begun.store_bytes).sum();
-        writer.live_bytes() > self.allowed_bytes
-            && begun_bytes <= (PACE * writer.unwritten_bytes()) as u64
+        let unwritten_bytes = writer.unwritten_bytes() as u64;
+        let next = self.due.front()?;
+        (begun_bytes <= self.pace().factor() * unwritten_bytes)
+            .then(|| (next.holder.shard, next.pace(begun_bytes + unwritten_bytes)))
+    }
+
+    /// The pace that is enough for all checkpoints that have begun.
+    pub fn pace(&self) -> Pace {
+        self.checkpoints.iter().map(|begun| begun.pace).max().unwrap_or(Pace::Easy)
     }
 
     /// Whether the disk has not answered for so long that others should lead.
@@ -174,30 +199,15 @@ impl Journal {
         !writer.is_busy() && (writer.is_wanted() || !self.checkpoints.is_empty())
     }
 
-    /// The next write, if it is due. `spare` is memory for later records.
-    pub fn next_write(&mut self, spare: &mut Vec<Vec<u8>>) -> Option<DiskOperation> {
+    /// The next write, if it is due. `written` is memory for later records.
+    pub fn next_write(&mut self, written: Vec<u8>) -> Option<DiskOperation> {
         let writer = self.writer.as_mut()?;
-        let write = writer.next_write()?;
-        writer.recycle(spare.pop().unwrap_or_default());
-        Some(write)
+        writer.recycle(written);
+        writer.next_write()
     }
 
     /// What the log no longer needs.
     pub fn release(&mut self) -> Option<DiskOperation> {
         self.writer.as_mut()?.release()
     }
-}
-
-/// How long the log may be until a checkpoint is due, on a disk with room for `most_bytes` of it.
-///
-/// A full disk has no room for the checkpoint that would make some. So where there is less than a
-/// log may come to, checkpoints begin while there is room for those of all shards, and for what is
-/// written beside them. They would begin for ever on a disk that is smaller still: the log has to
-/// be longer than what they leave of it.
-fn allowed_bytes(store_bytes: u64, segment_bytes: u64, most_bytes: u64) -> u64 {
-    let beside_bytes = store_bytes / PACE as u64 + SEGMENTS_SPARED * segment_bytes;
-    (GROWTH * store_bytes)
-        .min(most_bytes.saturating_sub(store_bytes + beside_bytes))
-        .max(store_bytes + beside_bytes)
-        .max(SEGMENTS_MIN * segment_bytes)
 }

@@ -133,12 +133,7 @@ impl Core {
     pub(super) fn store_bytes(&self) -> u64 {
         let homes =
             self.inhabited.iter().filter_map(|shard| self.homes[usize::from(shard.0)].as_ref());
-        homes
-            .map(|home| match &home.member {
-                Member::Replica(replica) => replica.store().bytes(),
-                Member::Outsider(_) => 0,
-            })
-            .sum()
+        homes.map(Home::store_bytes).sum()
     }
 
     fn announce_all(&mut self) {

@@ -460,3 +460,27 @@ fn a_new_operation_code_comes_with_a_new_format_of_the_log() {
         "an older program takes an unknown code in a log of its own format for damage"
     );
 }
+
+#[test]
+fn frames_get_the_memory_of_earlier_ones_until_the_log_is_quiet() {
+    const ROOM_BYTES: usize = 5 << 20;
+    let mut writer = Writer::resume(IDENTITY, SEGMENT, &Recovered::default());
+    let entry = Entry { data: vec![0; 1 << 20], ..Entry::default() };
+    // How many of so many full frames have memory that was given back.
+    let reused = |writer: &mut Writer, frames| {
+        (0..frames).for_each(|_| writer.entries(ShardId(0), [EntryRef::from(&entry)].into_iter()));
+        writer.want();
+        let mut count = 0;
+        while let Some(DiskOperation::Write { id, bytes, .. }) = writer.next_write() {
+            writer.complete(id);
+            count += usize::from(bytes.capacity() == ROOM_BYTES);
+        }
+        count
+    };
+    (0..4).for_each(|_| writer.recycle(Vec::with_capacity(ROOM_BYTES)));
+    assert_eq!(reused(&mut writer, 6), 2, "as many as may be kept");
+    assert_eq!(reused(&mut writer, 0), 0, "the seal");
+    writer.recycle(Vec::with_capacity(ROOM_BYTES));
+    writer.tick();
+    assert_eq!(reused(&mut writer, 6), 0);
+}

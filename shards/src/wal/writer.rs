@@ -30,8 +30,13 @@ use crate::raft_log::EntryRef;
 /// A frame that has come to this many bytes is closed, and records go into the next. It bounds
 /// how long other shards' records wait behind one shard's.
 const FRAME_BYTES_MAX: usize = 1 << 20;
+/// Bytes of memory that are kept for later frames while the log is in use. With its share of a
+/// checkpoint a frame has megabytes, and one that grows to that is copied at each doubling.
+const SPARE_BYTES_MAX: usize = 12 << 20;
 /// What the record that names a segment adds to its first frame, at most.
 const SEGMENT_RECORD_BYTES: usize = 64;
+/// What the head of a checkpoint's chunk and the record of its end add to a frame, at most.
+const CHUNK_HEADS_BYTES: usize = 64;
 /// Bytes of a checkpoint's chunk where it is cut from a whole.
 const CHUNK_BYTES: usize = 256 << 10;
 
@@ -92,16 +97,24 @@ pub struct Writer {
     unplaced: Vec<ShardId>,
     checkpoints: Vec<Checkpoint>,
     next_generation: u64,
-    /// Lengths of the segments that were not released.
+    /// The segments that were not released: their numbers, and the bytes of all before them.
     segments: VecDeque<(u64, u64)>,
+    /// Bytes of all segments, counted from the first that this writer knew.
+    end_bytes: u64,
     /// Whether anything has changed that may let segments go.
     may_release: bool,
-    spare: Vec<u8>,
+    /// Memory of frames that were written, for later ones.
+    spares: Vec<Vec<u8>>,
 }
 
 impl Writer {
     /// The writer of a log that is empty, or goes on behind what `recovered` was read from.
     pub fn resume(identity: LogIdentity, segment_bytes: u64, recovered: &Recovered) -> Self {
+        let (mut segments, mut end_bytes) = (VecDeque::new(), 0);
+        for &(number, length) in &recovered.segments {
+            segments.push_back((number, end_bytes));
+            end_bytes += length;
+        }
         Writer {
             identity,
             segment_bytes,
@@ -118,9 +131,10 @@ impl Writer {
             unplaced: Vec::new(),
             checkpoints: Vec::new(),
             next_generation: recovered.next_generation,
-            segments: recovered.segments.iter().copied().collect(),
+            segments,
+            end_bytes,
             may_release: true,
-            spare: Vec::new(),
+            spares: Vec::new(),
         }
     }
 
@@ -131,10 +145,17 @@ impl Writer {
         }
         let is_full = self.batches.back().is_none_or(|batch| batch.len() >= FRAME_BYTES_MAX);
         if is_full {
-            self.batches.push_back(vec![0; FRAME_HEADER_BYTES]);
+            self.begin_batch();
         }
         let last = self.batches.len() - 1;
         &mut self.batches[last]
+    }
+
+    fn begin_batch(&mut self) {
+        let mut batch = self.spares.pop().unwrap_or_default();
+        batch.clear();
+        batch.resize(FRAME_HEADER_BYTES, 0);
+        self.batches.push_back(batch);
     }
 
     /// The frame that the last record went into.
@@ -150,6 +171,14 @@ impl Writer {
     /// Bytes of records in the frame that is written next.
     pub fn next_frame_bytes(&self) -> usize {
         self.batches[0].len() - FRAME_HEADER_BYTES
+    }
+
+    /// Bytes of records that the next frame may come to and stay in the last segment, but for the
+    /// heads of a few. `None` if it begins another one as it is.
+    pub fn next_frame_bytes_max(&self) -> Option<usize> {
+        let left_bytes = (self.length - self.offset) as usize;
+        (self.batches[0].len() <= left_bytes)
+            .then(|| left_bytes.saturating_sub(FRAME_HEADER_BYTES + CHUNK_HEADS_BYTES))
     }
 
     /// Whether something waits to be written.
@@ -260,10 +289,13 @@ impl Writer {
         self.wanted = Some(self.batch());
     }
 
-    /// Once per tick: what nobody waits for is written too, and a quiet log sealed.
+    /// Once per tick: what nobody waits for is written too, and a quiet log sealed. One that is
+    /// sealed needs no spare memory.
     pub fn tick(&mut self) {
-        if self.wanted.is_none() && (self.has_records() || self.is_unsealed) {
-            self.want();
+        match self.wanted {
+            None if self.has_records() || self.is_unsealed => self.want(),
+            None => self.spares.clear(),
+            Some(_) => {}
         }
     }
 
@@ -277,7 +309,7 @@ impl Writer {
         self.under_way.is_some()
     }
 
-    /// The next write, if one is wanted and none is under way. `spare` becomes the next batch.
+    /// The next write, if one is wanted and none is under way.
     pub fn next_write(&mut self) -> Option<DiskOperation> {
         let wanted = self.wanted?;
         if self.under_way.is_some() {
@@ -287,10 +319,7 @@ impl Writer {
         let mut bytes = self.batches.pop_front()?;
         self.first = BatchNumber(batch.0 + 1);
         if self.batches.is_empty() {
-            let mut next = std::mem::take(&mut self.spare);
-            next.clear();
-            next.resize(FRAME_HEADER_BYTES, 0);
-            self.batches.push_back(next);
+            self.begin_batch();
         }
         if wanted <= batch {
             self.wanted = None;
@@ -326,7 +355,8 @@ impl Writer {
         self.segment += 1;
         self.may_release = true;
         self.offset = 0;
-        self.segments.push_back((self.segment, self.length));
+        self.segments.push_back((self.segment, self.end_bytes));
+        self.end_bytes += self.length;
         record::push_segment(bytes, self.identity);
     }
 
@@ -353,10 +383,11 @@ impl Writer {
         batch
     }
 
-    /// Gives the memory of a write back.
+    /// Gives the memory of a write back. It is freed if enough is kept already.
     pub fn recycle(&mut self, bytes: Vec<u8>) {
-        if bytes.capacity() <= 2 * FRAME_BYTES_MAX {
-            self.spare = bytes;
+        let kept_bytes: usize = self.spares.iter().map(Vec::capacity).sum();
+        if bytes.capacity() > 0 && kept_bytes + bytes.capacity() <= SPARE_BYTES_MAX {
+            self.spares.push(bytes);
         }
     }
 
@@ -377,16 +408,23 @@ impl Writer {
 
     /// Bytes of all segments that were not released.
     pub fn live_bytes(&self) -> u64 {
-        self.segments.iter().map(|(_, length)| length).sum()
+        self.segments.front().map_or(0, |(_, before_bytes)| self.end_bytes - before_bytes)
     }
 
-    /// The shard that holds the oldest segment, unless that is the one being written.
-    pub fn oldest_shard(&self) -> Option<ShardId> {
-        let is_under_way =
-            |shard: &ShardId| self.checkpoints.iter().any(|known| known.shard == *shard);
-        let starts = self.starts.iter().filter(|(shard, _)| !is_under_way(shard));
-        let (shard, start) = starts.min_by_key(|(shard, start)| (**start, **shard))?;
-        (*start < self.segment).then_some(*shard)
+    /// The number of the last segment.
+    pub fn segment(&self) -> u64 {
+        self.segment
+    }
+
+    /// Bytes of the segments from the first that `shard` needs on. `None` if the log has nothing of
+    /// it, or if a checkpoint is about to change that.
+    pub fn reach_bytes(&self, shard: ShardId) -> Option<u64> {
+        if self.checkpoints.iter().any(|known| known.shard == shard) {
+            return None;
+        }
+        let start = *self.starts.get(&shard)?;
+        let place = self.segments.partition_point(|(number, _)| *number < start);
+        Some(self.end_bytes - self.segments.get(place)?.1)
     }
 
     /// Forgets what the log holds of `shard`, except for `record`, which is added anew.
