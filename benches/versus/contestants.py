@@ -90,6 +90,10 @@ class Servers:
         """Processor time of each process since its start."""
         return [cpu_seconds(process.pid) for process in self.processes]
 
+    def disk_bytes(self):
+        """What all processes have written to disks, with their children that have ended."""
+        return sum(disk_bytes(process.pid) for process in self.processes)
+
     def resident_bytes(self):
         """Resident memory of each process."""
         return [resident_bytes(process.pid) for process in self.processes]
@@ -120,6 +124,11 @@ def cpu_seconds(pid):
     with open(f"/proc/{pid}/stat") as stat:
         fields = stat.read().rsplit(")", 1)[1].split()
     return (int(fields[11]) + int(fields[12])) / TICKS
+
+
+def disk_bytes(pid):
+    with open(f"/proc/{pid}/io") as file:
+        return int(dict(line.split(":") for line in file)["write_bytes"])
 
 
 def resident_bytes(pid):

@@ -56,16 +56,16 @@ def fill(servers, options, *flags):
 def measure_filled(servers, options, *flags, warm_up_seconds=WARM_UP_SECONDS):
     """Figures of servers that run and hold all keys."""
     report_file = os.path.join(servers.directory, "report.json")
-    before = servers.cpu_seconds()
+    before, disk_bytes_before = servers.cpu_seconds(), servers.disk_bytes()
     generate(servers, options, *flags, "--duration", f"{options.seconds}s",
              "--warmup", f"{warm_up_seconds}s", "--json", report_file)
     cpu = [after - before for before, after in zip(before, servers.cpu_seconds())]
     servers.check_running()
     with open(report_file) as file:
-        return figures(json.load(file), cpu)
+        return figures(json.load(file), cpu, servers.disk_bytes() - disk_bytes_before)
 
 
-def figures(report, cpu):
+def figures(report, cpu, disk_bytes):
     # The servers worked for the warm-up and the drain, too.
     operations, end = 0, 0
     for second in report["seconds"]:
@@ -86,6 +86,7 @@ def figures(report, cpu):
         "errors": sum(errors[kind] for kind in ("not_done", "unknown", "protocol")),
         "server_cpu_us": sum(cpu) * 1e6 / operations,
         "busiest_server_cpu_us": max(cpu) * 1e6 / operations,
+        "disk_bytes": disk_bytes / operations,
         "loadgen_cpu_us": report["generator"]["cpu_ns_per_operation"] / 1000,
         "late_share": report["generator"]["late_share"],
     }

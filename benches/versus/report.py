@@ -7,7 +7,8 @@ throughput above one and a ratio of processor time or latency below one are the 
 import statistics
 
 SUMMARIZED = ["throughput", "p50_us", "p99_us", "p999_us", "reads_p99_us", "writes_p99_us",
-              "server_cpu_us", "busiest_server_cpu_us", "loadgen_cpu_us", "late_share"]
+              "server_cpu_us", "busiest_server_cpu_us", "disk_bytes", "loadgen_cpu_us",
+              "late_share"]
 # The load generator's own part of latencies and the rest, where it was asked to tell them apart.
 PARTS = ["own_p50", "own_p99", "rest_p50", "rest_p99"]
 
@@ -77,13 +78,13 @@ def table(columns, rows):
 def operations_table(rows):
     columns = ["operation", "pipeline", "contestant", "ops/s (median)", "spread", "ratio", "p99 ms",
                "server CPU µs/op", "CPU ratio", "CPU over echo", "busiest server CPU µs/op",
-               "loadgen CPU µs/op", "errors"]
+               "disk bytes/op", "loadgen CPU µs/op", "errors"]
     return table(columns, [[
         row["operation"], str(row["pipeline"]), row["contestant"], f"{row['throughput']:,.0f}",
         f"{row['throughput_low']:,.0f} – {row['throughput_high']:,.0f}", ratio(row, "ratio"),
         decimal(row["p99_us"], 1000), decimal(row["server_cpu_us"]), ratio(row, "server_cpu_ratio"),
         ratio(row, "server_cpu_over_echo") if "server_cpu_over_echo" in row else "–",
-        decimal(row["busiest_server_cpu_us"]),
+        decimal(row["busiest_server_cpu_us"]), f"{row['disk_bytes']:,.0f}",
         decimal(row["loadgen_cpu_us"]), str(row["errors"])] for row in rows])
 
 
