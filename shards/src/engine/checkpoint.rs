@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn checkpoints_cost_less_than_what_is_written_and_take_half_of_a_write_at_most() {
+    fn checkpoints_cost_less_than_what_is_written_and_hardly_ever_hurry() {
         for (shards, percent_max) in [(3, 195), (8, 175), (32, 160)] {
             let mut alone = Alone::new(shards);
             // The shards of a new log stand in one segment, and have to hurry once.
