@@ -1,4 +1,5 @@
-//! The channels between the cores of a node: whole frames, at most one per pair and turn.
+//! The channels between the cores of a node: whole frames, at most one per pair and turn, and what
+//! scripts want of long collections, which shares memory and so cannot be put into a frame.
 //!
 //! Between each two cores there is one bounded queue in each direction with one sender and one
 //! receiver, so that a core that is slow stands in nobody's way but its own. Each core has one
@@ -17,11 +18,23 @@ use std::io;
 
 use shards::ids::CoreIndex;
 
+use crate::commands::scripts::images::{Images, Wish};
 use crate::net::doorbell::Doorbell;
 
 /// Frames that wait in one direction between two cores before the sender keeps them. A receiver
 /// that runs takes all of them in one turn; so many mean that it has missed as many turns.
 const QUEUE_FRAMES_MAX: usize = 128;
+
+/// What a core sends to a sibling. All of it is treated as frames are.
+#[derive(Debug)]
+pub enum Mail {
+    /// A frame of the engine, or a note.
+    Frame(Vec<u8>),
+    /// What a round of scripts wants of the sibling's replica.
+    Wish(Box<Wish>),
+    /// The answer to that.
+    Images(Box<Images>),
+}
 
 /// One core's end of all its channels.
 #[derive(Debug)]
@@ -38,14 +51,14 @@ pub struct Inbox {
     /// The sibling.
     pub from: CoreIndex,
     /// The frames.
-    pub frames: flume::Receiver<Vec<u8>>,
+    pub frames: flume::Receiver<Mail>,
 }
 
 #[derive(Debug)]
 struct Outbound {
-    queue: flume::Sender<Vec<u8>>,
+    queue: flume::Sender<Mail>,
     bell: Doorbell,
-    kept: VecDeque<Vec<u8>>,
+    kept: VecDeque<Mail>,
 }
 
 /// The channels of a node with so many cores, by core.
@@ -75,7 +88,7 @@ impl MeshPort {
     ///
     /// # Panics
     /// If `to` is this core itself or no core of this node, which the engine never asks for.
-    pub fn send(&mut self, to: CoreIndex, frame: Vec<u8>) {
+    pub fn send(&mut self, to: CoreIndex, frame: Mail) {
         let outbound = self.senders.get_mut(usize::from(to.0)).and_then(Option::as_mut);
         let outbound = outbound.expect("frames of the engine go to cores that exist");
         if !outbound.kept.is_empty() {
@@ -131,12 +144,17 @@ impl MeshPort {
 mod tests {
     use super::*;
 
+    fn bytes(mail: Mail) -> Vec<u8> {
+        let Mail::Frame(bytes) = mail else { panic!("{mail:?}") };
+        bytes
+    }
+
     #[test]
     fn every_core_reaches_every_other_and_not_itself() {
         let mut ports = connect(3).expect("channels");
         for from in 0..3_u8 {
             for to in (0..3_u16).filter(|&to| to != u16::from(from)) {
-                ports[usize::from(from)].send(CoreIndex(to), vec![from]);
+                ports[usize::from(from)].send(CoreIndex(to), Mail::Frame(vec![from]));
             }
         }
         for (core, port) in ports.iter_mut().enumerate() {
@@ -144,7 +162,7 @@ mod tests {
             assert_eq!(inboxes.len(), 2);
             for Inbox { from, frames } in inboxes {
                 assert_ne!(usize::from(from.0), core);
-                assert_eq!(frames.try_recv(), Ok(vec![from.0 as u8]));
+                assert_eq!(frames.try_recv().map(bytes), Ok(vec![from.0 as u8]));
                 assert!(frames.is_empty());
             }
         }
@@ -156,12 +174,12 @@ mod tests {
         let inbox = ports[1].take_inboxes().remove(0);
         let total = QUEUE_FRAMES_MAX * 2 + 3;
         for number in 0..total {
-            ports[0].send(CoreIndex(1), number.to_le_bytes().to_vec());
+            ports[0].send(CoreIndex(1), Mail::Frame(number.to_le_bytes().to_vec()));
             assert_eq!(ports[0].is_congested(), number >= QUEUE_FRAMES_MAX);
         }
         let mut received = Vec::new();
         while received.len() < total {
-            received.extend(inbox.frames.drain());
+            received.extend(inbox.frames.drain().map(bytes));
             ports[0].send_kept();
         }
         assert!(!ports[0].is_congested());
@@ -174,7 +192,7 @@ mod tests {
         let mut ports = connect(2).expect("channels");
         ports.pop();
         for _ in 0..QUEUE_FRAMES_MAX * 2 {
-            ports[0].send(CoreIndex(1), Vec::new());
+            ports[0].send(CoreIndex(1), Mail::Frame(Vec::new()));
         }
         assert!(!ports[0].is_congested());
     }

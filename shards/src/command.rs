@@ -123,7 +123,9 @@ pub enum Operation<'a> {
         peek: bool,
     },
     /// Read: like `Get`, with all of a value that is not too long, and the start of one that is;
-    /// see [`start_len_max`]. `number` is the length of the whole value.
+    /// see [`start_len_max`]. `number` is the length of the whole value. A collection in segments,
+    /// unless it is a stream, comes to `TooLarge` with flags, version and deadline; `number` is how
+    /// many bytes `Get` would return at most.
     GetStart {
         /// How often the length up to which values come whole is halved, [`HALVINGS_MAX`] times at
         /// most: for who has asked for many.

@@ -26,11 +26,16 @@ pub const NO_FLOAT: &str = "ERR increment would produce NaN or Infinity";
 /// Keys of different slots where they must share one.
 pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 /// What is asked in a transaction is more than one can have.
-pub const TRANSACTION_TOO_LARGE: &str =
-    "ERR a transaction has up to 1024 commands and 4 MiB, and no value above 1 MiB";
+pub const TRANSACTION_TOO_LARGE: &str = "ERR a transaction has up to 1024 commands and 4 MiB, \
+     and no value above 1 MiB, and searches up to 128 MiB of lists";
 /// What a script reads, or a command that works like one, is too long.
 pub const READS_TOO_MUCH: &str = "ERR scripts, and commands on several keys, read up to 16 MiB, \
-     and no collection that is longer than a value may be";
+     and up to 4 MiB of a collection at once";
+/// The same would look into a long collection that it cannot come by.
+pub const NO_IMAGE: &str = "ERR scripts, and commands on several keys, look into a collection \
+     that is longer than a value may be only on a node with a sound replica of its shard";
+/// The same would do more with a stream than it can.
+pub const STREAM_ON_COPY: &str = "ERR scripts can add entries to streams, and nothing else";
 /// A write of which only parts were carried out.
 pub const PARTLY_DONE: &str = "UNKNOWN only a part of the command was carried out";
 

@@ -16,6 +16,7 @@
 //! What it does not do: keys that are not among `KEYS`, or of several slots; and a script that ends
 //! with an error leaves nothing done, where Redis keeps what it wrote before.
 
+pub mod images;
 pub mod rounds;
 pub mod stage;
 

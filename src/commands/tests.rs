@@ -5,6 +5,7 @@ mod cluster;
 mod collections;
 mod data;
 mod handshake;
+mod images;
 mod pubsub;
 mod scan;
 mod scripts;

@@ -68,7 +68,7 @@ use crate::control::messages::{ControlRequest, CoreCounters};
 use crate::disk::recovery::CoreLog;
 use crate::disk::writer::LogWriter;
 use crate::durations::Durations;
-use crate::mesh::{Inbox, MeshPort};
+use crate::mesh::{Inbox, Mail, MeshPort};
 use crate::net::accept::AcceptHandle;
 use crate::net::clock;
 use crate::net::input::Scratch;
@@ -591,13 +591,19 @@ async fn receive_from_siblings(shared: Rc<Shared>, inboxes: Vec<Inbox>) {
         state.begin_input();
         for inbox in &inboxes {
             let from = Address { core: inbox.from, ..state.here };
-            for frame in inbox.frames.drain() {
-                if is_note(&frame) {
-                    state.heard.push((from, frame.into()));
-                    continue;
+            for mail in inbox.frames.drain() {
+                match mail {
+                    Mail::Frame(frame) if is_note(&frame) => state.heard.push((from, frame.into())),
+                    Mail::Frame(frame) => {
+                        state.step(Input::Frame { from, bytes: &frame });
+                        state.outputs.recycle(frame);
+                    }
+                    Mail::Wish(wish) => {
+                        let images = wish.grant(&state.engine);
+                        state.mesh.send(from.core, Mail::Images(Box::new(images)));
+                    }
+                    Mail::Images(images) => state.scripts.take_images(*images),
                 }
-                state.step(Input::Frame { from, bytes: &frame });
-                state.outputs.recycle(frame);
             }
         }
         shared.turn.raise();

@@ -10,6 +10,7 @@ use shards::ids::Address;
 
 use super::state::State;
 use super::turn::FollowUps;
+use crate::mesh::Mail;
 use crate::pubsub::duties::Duty;
 
 impl State {
@@ -52,7 +53,7 @@ impl State {
         follow_ups: &mut FollowUps,
     ) {
         if to.node == self.here.node {
-            return self.mesh.send(to.core, bytes.to_vec());
+            return self.mesh.send(to.core, Mail::Frame(bytes.to_vec()));
         }
         let frame = OutFrame { to, lane, bytes: Vec::new(), tail: bytes.clone() };
         self.send_to_peer(frame, follow_ups);

@@ -27,7 +27,7 @@ use crate::cluster_map::{ClusterMap, Ownership};
 use crate::commands::scripts::rounds::{Finished, ROUNDS, Rounds};
 use crate::control::messages::{CoreCounters, CoreReport};
 use crate::durations::Durations;
-use crate::mesh::MeshPort;
+use crate::mesh::{Mail, MeshPort};
 use crate::net::clock;
 use crate::net::input::Scratch;
 use crate::net::stream::Stream;
@@ -363,9 +363,30 @@ impl State {
 
     /// Takes the next steps of scripts. What they ask is in the batch of this turn.
     pub fn run_scripts(&mut self) {
-        if !self.scripts.is_due() {
-            return;
+        let mut goes_on = self.scripts.is_due();
+        while goes_on {
+            self.advance_scripts();
+            goes_on = self.pass_wishes();
         }
+    }
+
+    /// Gives wishes for images to the cores that have the replicas. Returns whether this one has
+    /// answered any: those are better used at once, before the store changes what they share.
+    fn pass_wishes(&mut self) -> bool {
+        let (layout, mut has_answered) = (self.cluster.layout(), false);
+        for wish in self.scripts.take_wishes() {
+            let home = layout.placement.core(wish.shard, layout.cores);
+            if home == self.here.core {
+                self.scripts.take_images(wish.grant(&self.engine));
+                has_answered = true;
+            } else {
+                self.mesh.send(home, Mail::Wish(Box::new(wish)));
+            }
+        }
+        has_answered
+    }
+
+    fn advance_scripts(&mut self) {
         let finished = Rounds::advance(&mut SessionContext {
             now: self.now,
             requests: &mut self.batch,

@@ -13,6 +13,7 @@ use shards::request::RequestBatch;
 
 use super::state::State;
 use super::table::ConnectionId;
+use crate::mesh::Mail;
 use crate::net::input::SCRATCH_BYTES;
 use crate::net::stream::Stream;
 use crate::peers::{Pending, Sent};
@@ -154,7 +155,7 @@ impl State {
         let mut frames = std::mem::take(&mut self.outputs.frames);
         for frame in frames.drain(..) {
             if frame.to.node == self.here.node {
-                self.mesh.send(frame.to.core, frame.into_bytes());
+                self.mesh.send(frame.to.core, Mail::Frame(frame.into_bytes()));
             } else {
                 self.send_to_peer(frame, follow_ups);
             }

@@ -40,13 +40,10 @@ fn a_list_of_megabytes_loses_nothing_on_its_way_through_commands_transactions_an
         &["LMOVE {k}long {k}other LEFT RIGHT", "BLMOVE {k}long {k}other LEFT RIGHT 0"],
     );
     assert_eq!(moved, Value::Array(vec![element(1), element(2)]));
-    // A script cannot look into it, says so, and has not done anything then.
-    for command in ["'LLEN', KEYS[1]", "'LMOVE', KEYS[1], KEYS[2], 'LEFT', 'LEFT'"] {
-        let script = format!("return redis.call({command})");
-        let answer = client.call(&[b"EVAL", script.as_bytes(), b"2", b"{k}long", b"{k}other"]);
-        let refused = matches!(&answer, Ok(Value::Error(text)) if text.contains("read up to"));
-        assert!(refused, "{command}: {answer:?}");
-    }
+    let there_and_back = b"redis.call('LMOVE', KEYS[1], KEYS[2], 'LEFT', 'LEFT') \
+        return redis.call('LMOVE', KEYS[2], KEYS[1], 'LEFT', 'LEFT')";
+    let answer = client.call(&[b"EVAL", there_and_back, b"2", b"{k}long", b"{k}other"]);
+    assert_eq!(answer.expect("an answer"), element(3));
     assert_eq!(length(&mut client, "{k}other"), number(3));
     let rename = b"redis.call('RENAME', KEYS[1], KEYS[2]) return redis.call('EXISTS', KEYS[1])";
     let renamed = client.call(&[b"EVAL", rename, b"2", b"{k}long", b"{k}name"]);
@@ -89,4 +86,36 @@ fn what_a_script_takes_from_a_long_set_by_chance_is_gone() {
         assert_eq!(asked, Value::Integer(0), "{member:?}");
     }
     assert_eq!(client.command("SCARD set"), Value::Integer(1_900));
+}
+
+#[test]
+fn scripts_of_all_nodes_and_cores_take_each_element_of_a_long_list_once() {
+    const TAKEN: usize = 30;
+    let cluster = Cluster::start(Shape { cores: 2, ..Shape::default() });
+    cluster.wait_until_ready();
+    let take = b"local first = redis.call('LPOP', KEYS[1]) \
+        return {tonumber(first), redis.call('LLEN', KEYS[1])}";
+    let take_some = |address, key: &str| {
+        // The kernel spreads connections over the cores.
+        let taken = (0..TAKEN).map(|_| {
+            let mut client = Resp::connect(address).expect("a connection");
+            let answer = client.call(&[b"EVAL", take, b"1", key.as_bytes()]);
+            let answer = answer.expect("an answer");
+            let [first, left] = [0, 1].map(|place| answer.array()[place].integer() as usize);
+            assert_eq!(first + 1 + left, ELEMENTS);
+            first
+        });
+        taken.collect::<Vec<_>>()
+    };
+    // Their shards are at home on different cores.
+    for key in ["a", "b", "c"] {
+        fill(&mut cluster.resp(1, 7400), key);
+        let mut taken = std::thread::scope(|scope| {
+            let addresses = [1, 2, 3].map(|node| cluster.socket(node, 7400));
+            let takers = addresses.map(|address| scope.spawn(move || take_some(address, key)));
+            takers.map(|taker| taker.join().expect("no panic")).concat()
+        });
+        taken.sort_unstable();
+        assert_eq!(taken, (0..3 * TAKEN).collect::<Vec<_>>());
+    }
 }

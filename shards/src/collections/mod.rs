@@ -261,7 +261,7 @@ fn pick(call: &Call<'_>, packed: Packed<'_>, answer: &mut Vec<u8>) -> Result<(),
 
 /// Bytes of an answer in which the client may have the same elements many times, at most. Others
 /// are no longer than the value.
-const ANSWER_BYTES_MAX: usize = 4 << 20;
+pub const ANSWER_BYTES_MAX: usize = 4 << 20;
 
 fn check_length(answer: &[u8]) -> Result<(), Status> {
     if answer.len() > ANSWER_BYTES_MAX { Err(Status::Overflow) } else { Ok(()) }

@@ -1,9 +1,10 @@
-//! What a core tells of its replicas: to operators, and to the checkers of the simulator.
+//! What a core tells of its replicas: to operators, to scripts, and to the checkers of the simulator.
 
 use super::Core;
 use super::homes::Member;
 use crate::contract::{Role, ShardStatus};
 use crate::ids::{Index, ReplicaId, ShardId};
+use crate::store::Image;
 
 impl Core {
     /// The state of the replica of `shard`, if it lives on this core.
@@ -57,6 +58,15 @@ impl Core {
     /// The Raft id of the replica of `shard` on this core: for checkers.
     pub fn replica_id(&self, shard: ShardId) -> Option<ReplicaId> {
         self.homes.get(usize::from(shard.0))?.as_ref().map(|home| home.id)
+    }
+
+    /// The image of a key, as far as this core's replica of `shard` has applied its log; `None`
+    /// also if there is no replica, or it is damaged.
+    pub fn image(&self, shard: ShardId, key: &[u8]) -> Option<Image> {
+        match &self.homes.get(usize::from(shard.0))?.as_ref()?.member {
+            Member::Replica(replica) if replica.shows_its_store() => replica.store().image(key),
+            _ => None,
+        }
     }
 
     /// The store of `shard`'s replica on this core: for checkers.

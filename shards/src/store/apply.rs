@@ -11,7 +11,9 @@
 //! a value that nobody asked for.
 
 mod collected;
+mod image;
 mod movement;
+mod searches;
 mod segmented;
 mod takeover;
 
@@ -25,20 +27,17 @@ use super::{
     Answer, DEADLINE_MAX, Lookup, Outcome, ReadOutcome, SHARD_BYTES_MAX, Store, accounted_bytes,
     point, time_left,
 };
-use crate::collections::{Call, Kind, Segmented};
+use crate::collections::Kind;
 use crate::command::{
     Command, End, ExpireCondition, Expiry, Operation, SetCondition, VALUE_BYTES_MAX,
 };
 use crate::ids::{Millis, Version};
 use crate::reply::Status;
 use crate::transaction::Answers;
+pub use image::Image;
 use movement::Movement;
+pub use searches::Searches;
 
-/// Bytes of long lists that a transaction searches, at most, unless it is a single one. Nothing
-/// else happens on the core of any replica meanwhile, and so many take some tens of milliseconds.
-const SEARCHED_BYTES_MAX: u64 = 128 << 20;
-/// What a command counts for that may change a thousand entries of a stream.
-const LABOR_BYTES: u64 = 256 << 10;
 /// Bytes of answers after which a transaction reads no more: four times as many as it may return.
 const ANSWERED_BYTES_MAX: usize = 4 * VALUE_BYTES_MAX;
 
@@ -199,20 +198,19 @@ impl Store {
     /// Nothing is evicted between them: what one has found there, the next one finds.
     fn transact(&mut self, first: Version, mut encoded: &[u8], answer: Answer) -> Effect {
         let stamp = self.stamp;
-        // Bytes of lists that were searched, and of answers, whether they were kept or not.
-        let (mut searched, mut answered) = (0, 0);
+        let mut searches = Searches::default();
+        // Bytes of answers, whether they were kept or not.
+        let mut answered = 0;
         let mut answers = Answers::default();
         let mut written = Address::NONE;
         let mut version = first;
         while let Ok((command, length)) = Command::decode(encoded) {
             encoded = &encoded[length..];
-            let to_search = self.bytes_to_search(&command);
-            if to_search > 0 && searched > 0 && searched + to_search > SEARCHED_BYTES_MAX {
+            if !searches.admit(self, &command) {
                 answers.push(&Outcome::bare(Status::Overloaded), answer);
                 version = Version(version.0 + 1);
                 continue;
             }
-            searched += to_search;
             if !command.operation.is_read() {
                 let effect = match Movement::of(&command, encoded) {
                     None => self.carry_out(self.look_up(command.key), version, &command, answer),
@@ -241,23 +239,6 @@ impl Store {
         }
         self.parting = answers.into_encoded();
         Effect { value: Source::Parting, written, ..Effect::bare(Status::Ok) }
-    }
-
-    /// Bytes of the collection that a command looks for something in; zero if it does not.
-    fn bytes_to_search(&self, command: &Command<'_>) -> u64 {
-        let (Operation::Change { call } | Operation::Ask { call, .. }) = command.operation else {
-            return 0;
-        };
-        if !Call::passes_by_all(call) && !Call::is_laborious(call) {
-            return 0;
-        }
-        let entry = self.find(self.hash(command.key), command.key);
-        let reference = entry.and_then(|entry| self.entries.reference(entry));
-        let collection = reference.and_then(|reference| self.entries.collection(reference));
-        if !Call::passes_by_all(call) {
-            return if collection.is_some() { LABOR_BYTES } else { 0 };
-        }
-        collection.map_or(0, Segmented::searched_bytes)
     }
 
     /// Carries out a command that is not a transaction.

@@ -41,6 +41,7 @@ mod tests;
 mod touches;
 mod warm;
 
+pub use apply::{Image, Searches};
 pub use clock::ShardClock;
 pub(crate) use digest::{absorb, hash_bytes};
 pub(crate) use numbers::parse_signed;

@@ -3,9 +3,13 @@
 //! Where scores are given, a set counts as a sorted set whose members all have the score 1. Sorted
 //! sets are combined from the smallest to the largest, as Redis does: sums of floating-point
 //! numbers depend on that.
+//!
+//! An intersection or a difference takes as long as its first set is large: one that is much larger
+//! is asked about those members, and not read.
 
-use std::collections::BTreeMap;
+use std::collections::hash_map::Entry;
 
+use ahash::AHashMap;
 use proto::resp::request::Arguments;
 use proto::resp::{Version, encode, parse_integer};
 use shards::collections::{
@@ -17,6 +21,11 @@ use crate::commands::scripts::rounds::Native;
 use crate::commands::scripts::run_native;
 use crate::commands::scripts::stage::Stage;
 use crate::commands::{Execution, errors};
+
+/// To ask about a name takes about as long as to read so many members.
+const MEMBERS_PER_QUESTION: usize = 16;
+/// Names that are asked about at once.
+const NAMES_AT_ONCE: usize = 4_096;
 
 /// What is made of several sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,8 +61,60 @@ fn number_or_zero(number: f64) -> f64 {
     if number.is_nan() { 0.0 } else { number }
 }
 
-/// Members with their scores.
-type Members = BTreeMap<Vec<u8>, f64>;
+/// Members with their scores, each once.
+type Members<'a> = Vec<(&'a [u8], f64)>;
+
+/// One of the sets that are combined. An absent one is empty.
+#[derive(Clone, Copy, Debug)]
+struct Source<'a> {
+    key: &'a [u8],
+    kind: Kind,
+    length: usize,
+    weight: f64,
+}
+
+impl Source<'_> {
+    fn read(self, stage: &mut Stage<'_>) -> Result<Vec<u8>, &'static str> {
+        stage.ask(self.key, &Call::new(self.kind, Action::All))
+    }
+
+    /// The members in what was read, with weighted scores.
+    fn members(self, all: &[u8]) -> impl Iterator<Item = (&[u8], f64)> {
+        Elements::of(all).flatten().map(move |element| self.weighted(element))
+    }
+
+    fn weighted(self, element: &[u8]) -> (&[u8], f64) {
+        let is_scored = self.kind == Kind::SortedSet;
+        let (score, name) = if is_scored { score_and_name(element) } else { (1.0, element) };
+        (name, self.weight * score)
+    }
+
+    /// The weighted score that it has for each of these members, if it has that one.
+    fn scores(
+        self,
+        stage: &mut Stage<'_>,
+        members: &Members<'_>,
+    ) -> Result<Vec<Option<f64>>, &'static str> {
+        // What is too much to be read can still be asked.
+        if self.length <= members.len() * MEMBERS_PER_QUESTION
+            && let Ok(all) = self.read(stage)
+        {
+            let mut scores = AHashMap::with_capacity(self.length);
+            scores.extend(self.members(&all));
+            return Ok(members.iter().map(|(name, _)| scores.get(name).copied()).collect());
+        }
+        let (mut scores, mut names) = (Vec::with_capacity(members.len()), Vec::new());
+        for some in members.chunks(NAMES_AT_ONCE) {
+            names.clear();
+            some.iter().for_each(|(name, _)| push_element(&mut names, name));
+            let call =
+                Call { elements: Elements::of(&names), ..Call::new(self.kind, Action::Find) };
+            let found = stage.ask(self.key, &call)?;
+            scores.extend(Elements::of(&found).map(|found| Some(self.weighted(found?).1)));
+        }
+        Ok(scores)
+    }
+}
 
 /// What a command asks for.
 #[derive(Clone, Debug)]
@@ -74,63 +135,78 @@ impl Combination {
         Combination { how, kind, keys, weights, aggregate: Aggregate::Sum }
     }
 
-    /// What it comes to.
-    fn members(&self, stage: &mut Stage<'_>) -> Result<Members, &'static str> {
+    /// The sets in the order in which they are combined.
+    fn sources(&self, stage: &mut Stage<'_>) -> Result<Vec<Source<'_>>, &'static str> {
         let kinds: &[Kind] =
             if self.kind == Kind::Set { &[Kind::Set] } else { &[Kind::Set, Kind::SortedSet] };
-        let mut sources = Vec::new();
-        for (key, weight) in self.keys.iter().zip(&self.weights) {
-            let kind = stage.collection(key, kinds)?;
-            let all = kind.map(|kind| stage.ask(key, &Call::new(kind, Action::All))).transpose()?;
-            let all = all.unwrap_or_default();
-            let scored = |element| match kind {
-                Some(Kind::SortedSet) => score_and_name(element),
-                _ => (1.0, element),
-            };
-            let members = Elements::of(&all).flatten().map(scored);
-            let members = members.map(|(score, name)| (name.to_vec(), weight * score));
-            sources.push(members.collect::<Members>());
+        let mut sources = Vec::with_capacity(self.keys.len());
+        for (key, &weight) in self.keys.iter().zip(&self.weights) {
+            let kind = stage.collection(key, kinds)?.unwrap_or(Kind::Set);
+            sources.push(Source { key, kind, length: stage.length(key, kind)?, weight });
         }
         if self.how != How::Difference {
-            sources.sort_by_key(Members::len);
+            sources.sort_by_key(|source| source.length);
         }
-        let mut sources = sources.into_iter();
-        let mut result = sources.next().unwrap_or_default();
-        result.values_mut().for_each(|score| *score = number_or_zero(*score));
-        for other in sources {
-            match self.how {
-                How::Difference => result.retain(|name, _| !other.contains_key(name)),
-                How::Intersection => result.retain(|name, score| match other.get(name) {
-                    Some(more) => {
-                        *score = self.aggregate.of(*score, *more);
-                        true
-                    }
-                    None => false,
-                }),
-                How::Union => {
-                    for (name, more) in other {
-                        let more = number_or_zero(more);
-                        let score = result.get(&name).map(|score| self.aggregate.of(*score, more));
-                        result.insert(name, score.unwrap_or(more));
-                    }
+        Ok(sources)
+    }
+
+    /// Gives what it comes to, in any order, to `take`.
+    fn with_members<T>(
+        &self,
+        stage: &mut Stage<'_>,
+        take: impl FnOnce(Members<'_>) -> T,
+    ) -> Result<T, &'static str> {
+        let sources = self.sources(stage)?;
+        let (whole, others) =
+            sources.split_at(if self.how == How::Union { sources.len() } else { 1 });
+        let read = whole.iter().map(|source| source.read(stage));
+        let read = read.collect::<Result<Vec<_>, _>>()?;
+        let mut members = self.unite(whole, &read);
+        for other in others {
+            let mut scores = other.scores(stage, &members)?.into_iter();
+            members.retain_mut(|(_, score)| {
+                let more = scores.next().flatten();
+                *score = more.map_or(*score, |more| self.aggregate.of(*score, more));
+                more.is_some() == (self.how == How::Intersection)
+            });
+        }
+        Ok(take(members))
+    }
+
+    /// What any of the sets has that were read.
+    fn unite<'a>(&self, sources: &[Source<'_>], read: &'a [Vec<u8>]) -> Members<'a> {
+        let all = sources.iter().zip(read).flat_map(|(source, all)| source.members(all));
+        let all = all.map(|(name, score)| (name, number_or_zero(score)));
+        if sources.len() == 1 {
+            return all.collect();
+        }
+        let mut scores = AHashMap::with_capacity(sources.last().map_or(0, |last| last.length));
+        for (name, more) in all {
+            match scores.entry(name) {
+                Entry::Occupied(mut score) => {
+                    _ = score.insert(self.aggregate.of(*score.get(), more))
                 }
+                Entry::Vacant(score) => _ = score.insert(more),
             }
         }
-        Ok(result)
+        scores.into_iter().collect()
     }
 
     /// The elements that the result has, in the order of its kind.
     fn elements(&self, stage: &mut Stage<'_>) -> Result<(usize, Vec<u8>), &'static str> {
-        let members = self.members(stage)?;
-        let (count, mut packed) = (members.len(), Vec::new());
-        if self.kind == Kind::Set {
-            members.keys().for_each(|name| push_element(&mut packed, name));
-            return Ok((count, packed));
-        }
-        let mut members: Vec<(Vec<u8>, f64)> = members.into_iter().collect();
-        members.sort_by(|one, other| (one.1 + 0.0).total_cmp(&(other.1 + 0.0)));
-        members.iter().for_each(|(name, score)| push_scored(&mut packed, *score, name));
-        Ok((count, packed))
+        self.with_members(stage, |mut members| {
+            let mut packed = Vec::new();
+            if self.kind == Kind::Set {
+                members.sort_unstable_by_key(|(name, _)| *name);
+                members.iter().for_each(|(name, _)| push_element(&mut packed, name));
+            } else {
+                members.sort_unstable_by(|one, other| {
+                    (one.1 + 0.0).total_cmp(&(other.1 + 0.0)).then_with(|| one.0.cmp(other.0))
+                });
+                members.iter().for_each(|(name, score)| push_scored(&mut packed, *score, name));
+            }
+            (members.len(), packed)
+        })
     }
 
     /// Answers with the result.
@@ -342,7 +418,7 @@ fn count(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>, kind: Kind
     let Some(limit) = limit else { return execution.error(errors::SYNTAX) };
     let combination = Combination::new(How::Intersection, kind, &keys);
     let run = move |stage: &mut Stage<'_>, _: Arguments<'_>, _: Version, out: &mut Vec<u8>| {
-        let count = combination.members(stage)?.len();
+        let count = combination.with_members(stage, |members| members.len())?;
         encode::integer(out, if limit == 0 { count } else { count.min(limit) } as i64);
         Ok(())
     };

@@ -5,6 +5,7 @@
 //! wrote as one transaction, which expects the keys as they were read. If somebody has changed one
 //! meanwhile, the round begins anew. So a key that everybody wants costs two trips per round and
 //! not per script, and only cores get in each other's way, of which one gets on each time.
+//! Long collections are not read: the copy has [images](super::images) of them.
 //!
 //! Invariants:
 //! - A line has one round at a time. Its next step is taken when all that it has asked is answered,
@@ -24,9 +25,11 @@ use shards::collections::Kind;
 use shards::command::{Command, Operation, VALUE_BYTES_MAX, WHOLE_BYTES_MAX};
 use shards::ids::{Nanos, ShardId};
 use shards::reply::{Class, Reply, Status, Token};
+use shards::request::ReadFrom;
 use shards::store::Store;
 use shards::transaction::{TRANSACTION_COMMANDS_MAX, answers, together};
 
+use super::images::{Images, REMEDIES, Remedy, Wish};
 use super::stage::{Failure, Found, Mark, Stage, error_reply};
 use crate::commands::errors;
 use crate::commands::transactions::as_it_is;
@@ -45,7 +48,7 @@ const ROUND_SCRIPTS_MAX: usize = 256;
 /// they write.
 const ROUND_KEYS_MAX: usize = TRANSACTION_COMMANDS_MAX / 2;
 /// Bytes that the values of a round may have together.
-const FOUND_BYTES_MAX: usize = VALUE_BYTES_MAX;
+pub(super) const FOUND_BYTES_MAX: usize = VALUE_BYTES_MAX;
 
 /// Carries out a request on a copy of its keys, and appends the reply in the protocol given. What
 /// it did is undone if it returns the text of an error.
@@ -149,6 +152,8 @@ enum Phase {
     Idle,
     /// The keys are being read.
     Reading,
+    /// Images of some of them are on their way.
+    Wishing,
     /// What the scripts did is on its way, and should come to these outcomes.
     Committing { played: Vec<Played>, outcomes: Vec<Status> },
 }
@@ -161,6 +166,8 @@ struct Line {
     /// Those of the round, with their keys.
     jobs: Vec<Job>,
     found: Vec<Found>,
+    /// What has not been tried yet to come by images.
+    remedies: &'static [Remedy],
     /// Whether the next round is to have one script, since several had too much.
     is_narrow: bool,
 }
@@ -175,6 +182,7 @@ pub struct Rounds {
     lines: BTreeMap<ShardId, Line>,
     /// Lines whose next step can be taken.
     due: Vec<ShardId>,
+    wishes: Vec<Wish>,
     finished: Vec<Finished>,
     /// What those have published.
     published: Vec<Call>,
@@ -217,7 +225,7 @@ impl Rounds {
         let shard = ShardId(reply.token.sequence as u16);
         let Some(line) = self.lines.get_mut(&shard) else { return };
         match std::mem::take(&mut line.phase) {
-            Phase::Idle => {}
+            phase @ (Phase::Idle | Phase::Wishing) => line.phase = phase,
             Phase::Reading => {
                 if let Some(found) = line.found.get_mut(reply.token.part as usize) {
                     found.reply = Some(*reply);
@@ -252,6 +260,25 @@ impl Rounds {
         }
     }
 
+    /// Takes out what [`advance`](Self::advance) has wished for.
+    pub fn take_wishes(&mut self) -> Vec<Wish> {
+        std::mem::take(&mut self.wishes)
+    }
+
+    /// Takes the answer to a wish.
+    pub fn take_images(&mut self, Images { shard, images }: Images) {
+        let line = self.lines.get_mut(&shard);
+        let Some(line) = line.filter(|line| matches!(line.phase, Phase::Wishing)) else { return };
+        for (found, image) in line.found.iter_mut().filter(|found| found.lacks_image()).zip(images)
+        {
+            if let Some(image) = image {
+                found.take_image(image);
+            }
+        }
+        line.phase = Phase::Reading;
+        self.due.push(shard);
+    }
+
     /// Takes the next steps of all lines that can go on. Returns the scripts that are done.
     pub fn advance(context: &mut SessionContext<'_>) -> Vec<Finished> {
         let mut rounds = std::mem::take(context.scripts);
@@ -283,10 +310,14 @@ impl Line {
         match self.phase {
             Phase::Idle => self.begin(shard, rounds, context),
             Phase::Reading => {}
-            Phase::Committing { .. } => return,
+            Phase::Wishing | Phase::Committing { .. } => return,
         }
         let is_read = self.found.iter().all(|found| found.reply.is_some());
-        if matches!(self.phase, Phase::Reading) && is_read && !self.read_on(shard, context) {
+        if matches!(self.phase, Phase::Reading)
+            && is_read
+            && !self.seek_images(shard, rounds, context)
+            && !self.read_on(shard, context)
+        {
             self.run(shard, rounds, context);
         }
         if matches!(self.phase, Phase::Idle) && !self.waiting.is_empty() {
@@ -317,28 +348,69 @@ impl Line {
         if self.jobs.is_empty() {
             return;
         }
-        self.found = keys.into_iter().map(|key| Found { key, reply: None, value: None }).collect();
+        let unknown = |key| Found { key, reply: None, value: None, image: None };
+        self.found = keys.into_iter().map(unknown).collect();
+        let layout = context.cluster.layout();
+        let has_replica = layout.placement.rank(shard, layout.node).is_some();
+        self.remedies = if has_replica { &REMEDIES } else { &[] };
         self.phase = Phase::Reading;
-        // As much of each as there is room for if all are long.
+        self.ask(shard, self.start(), ReadFrom::Leader, context);
+    }
+
+    /// Reads as much of a key as there is room for if all are long.
+    fn start(&self) -> Operation<'static> {
         let halvings = (self.found.len() * WHOLE_BYTES_MAX).div_ceil(FOUND_BYTES_MAX);
-        let halvings = halvings.next_power_of_two().ilog2() as u8;
-        self.ask(shard, Operation::GetStart { halvings, peek: false }, context);
+        Operation::GetStart { halvings: halvings.next_power_of_two().ilog2() as u8, peek: false }
     }
 
     /// Reads the keys that nothing is known of.
-    fn ask(&self, shard: ShardId, operation: Operation<'_>, context: &mut SessionContext<'_>) {
+    fn ask(
+        &self,
+        shard: ShardId,
+        operation: Operation<'_>,
+        read_from: ReadFrom,
+        context: &mut SessionContext<'_>,
+    ) {
         for (part, found) in (0..).zip(&self.found).filter(|(_, found)| found.reply.is_none()) {
             let command = Command { key: &found.key, operation };
-            context.requests.push(shard, token(shard, part), false, &command);
+            context.requests.push_read(shard, token(shard, part), false, read_from, &command);
         }
     }
 
-    /// Reads the whole of the values of which only the start was read. Returns whether the round
-    /// has to wait for that, or cannot go on as it is.
+    /// Tries the next remedy, if images are missing. Returns whether the round has to wait for that.
+    fn seek_images(
+        &mut self,
+        shard: ShardId,
+        rounds: &mut Rounds,
+        context: &mut SessionContext<'_>,
+    ) -> bool {
+        if !self.found.iter().any(Found::lacks_image) {
+            return false;
+        }
+        let Some(remedy) = self.remedies.split_off_first() else { return false };
+        let lacking = self.found.iter_mut().filter(|found| found.lacks_image());
+        match remedy {
+            Remedy::Wish => {
+                let keys = lacking.map(|found| found.key.clone()).collect();
+                rounds.wishes.push(Wish { shard, keys });
+                self.phase = Phase::Wishing;
+            }
+            Remedy::CatchUp => {
+                lacking.for_each(|found| found.reply = None);
+                self.ask(shard, self.start(), ReadFrom::Replica, context);
+            }
+        }
+        true
+    }
+
+    /// Reads the whole of the values of which only the start was read, and the collections that
+    /// there is no image of. Returns whether the round has to wait for that, or cannot go on as it
+    /// is.
     fn read_on(&mut self, shard: ShardId, context: &mut SessionContext<'_>) -> bool {
         let length = |found: &Found| found.reply.map_or(0, |reply| reply.number);
         let is_start = |found: &Found| {
-            found.value.as_ref().is_some_and(|value| length(found) > value.len() as u64)
+            found.lacks_image()
+                || found.value.as_ref().is_some_and(|value| length(found) > value.len() as u64)
         };
         if !self.found.iter().any(is_start) {
             return false;
@@ -347,7 +419,7 @@ impl Line {
             for found in self.found.iter_mut().filter(|found| is_start(found)) {
                 found.reply = None;
             }
-            self.ask(shard, Operation::Get { peek: true }, context);
+            self.ask(shard, Operation::Get { peek: true }, ReadFrom::Leader, context);
             return true;
         }
         if self.jobs.len() > 1 {
@@ -364,6 +436,7 @@ impl Line {
     /// Ends the round, and puts its scripts back into the line, but for the first `kept` of them.
     fn begin_anew(&mut self, kept: usize) {
         self.phase = Phase::Idle;
+        self.found.clear();
         for job in self.jobs.drain(kept..).rev() {
             self.waiting.push_front(job);
         }
@@ -377,7 +450,8 @@ impl Line {
             Status::TooLarge => Kind::of_flags(reply.flags).is_none(),
             status => status.class() != Class::Done,
         };
-        let mut replies = self.found.iter().filter_map(|found| found.reply);
+        let found = std::mem::take(&mut self.found);
+        let mut replies = found.iter().filter_map(|found| found.reply);
         let failure = replies.find(is_failure).map(|reply| reply.status);
         if let Some(status) = failure {
             let text = match status {
@@ -389,7 +463,6 @@ impl Line {
             }
             return;
         }
-        let found = std::mem::take(&mut self.found);
         let mut stage = Stage::new(&found, rounds.spare.take().map(|store| *store), context);
         let played = self.play(&mut stage, &mut rounds.lua, context);
         let (effects, outcomes, spare) = stage.finish(context);

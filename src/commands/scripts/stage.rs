@@ -7,14 +7,16 @@
 use proto::notes::Call;
 use proto::resp::request::{Parsed, RequestParser};
 use proto::resp::{Version as Resp, encode};
-use shards::collections::{Action, Call as CollectionCall, Elements, Kind};
+use shards::collections::{ANSWER_BYTES_MAX, Action, Call as CollectionCall, Elements, Kind};
 use shards::command::{Command, Expiry, Operation, SetCondition};
 use shards::ids::{Index, Millis, Version};
 use shards::reply::{Reply, Status};
-use shards::store::{Answer, Opening, Outcome, ReadOutcome, SHARD_BYTES_MAX, Store, StoreSettings};
+use shards::store::{
+    Answer, Image, Opening, Outcome, ReadOutcome, SHARD_BYTES_MAX, Searches, Store, StoreSettings,
+};
 use shards::transaction::{TRANSACTION_BYTES_MAX, TRANSACTION_COMMANDS_MAX, answers, next_step};
 
-use super::rounds::{Job, Native, Program};
+use super::rounds::{FOUND_BYTES_MAX, Job, Native, Program};
 use crate::commands::aside::Aside;
 use crate::commands::describe::keys_of;
 use crate::commands::errors;
@@ -25,6 +27,9 @@ use crate::scripts::time_limits::ProcessorDeadline;
 use crate::scripts::{Given, Scripts};
 use crate::session::context::SessionContext;
 
+/// What it counts for, in bytes read, that a collection is asked about a name.
+const NAME_BYTES: usize = 64;
+
 /// A key and what it holds.
 #[derive(Debug)]
 pub struct Found {
@@ -34,6 +39,8 @@ pub struct Found {
     pub reply: Option<Reply>,
     /// The value, if there is one.
     pub value: Option<Vec<u8>>,
+    /// What stands in its place for a long collection.
+    pub image: Option<Image>,
 }
 
 /// What a script has written, as a place in [`Stage::effects`] and one in [`Stage::outcomes`].
@@ -65,6 +72,10 @@ pub struct Stage<'f> {
     timeless_bytes: usize,
     /// What they came to.
     pub outcomes: Vec<Status>,
+    /// What they search; `None` once a command was to search more than the shard would.
+    searches: Option<Searches>,
+    /// What the command under way has read of collections, in bytes.
+    asked_bytes: usize,
     /// What the last script has published.
     pub calls: Vec<Call>,
     /// What all of them have, in bytes.
@@ -81,6 +92,8 @@ impl<'f> Stage<'f> {
             effects: Vec::new(),
             timeless_bytes: 0,
             outcomes: Vec::new(),
+            searches: Some(Searches::default()),
+            asked_bytes: 0,
             calls: Vec::new(),
             published_bytes: 0,
         }
@@ -148,6 +161,7 @@ impl<'f> Stage<'f> {
         let Ok(Parsed::Request { .. }) = parser.parse(&job.request, usize::MAX) else {
             return Err(Failure::Error(errors::SYNTAX.to_owned()));
         };
+        self.asked_bytes = 0;
         let played = native.run(self, parser.arguments(&job.request), job.version, &mut reply);
         let failure = match played {
             Ok(()) if !self.is_full(b"") => return Ok(reply),
@@ -231,21 +245,47 @@ impl<'f> Stage<'f> {
     /// Asks a collection, and returns the elements of its answer.
     ///
     /// # Errors
-    /// The text of an error reply, if that is not possible.
+    /// The text of an error reply, if that is not possible, or the command has read too much: an
+    /// image may have more than there is time for.
     pub fn ask(&mut self, key: &[u8], call: &CollectionCall<'_>) -> Result<Vec<u8>, &'static str> {
+        self.ask_with_number(key, call).map(|(_, elements)| elements)
+    }
+
+    /// How many elements a collection has.
+    ///
+    /// # Errors
+    /// As [`ask`](Self::ask).
+    pub fn length(&mut self, key: &[u8], kind: Kind) -> Result<usize, &'static str> {
+        let call = CollectionCall::new(kind, Action::Length);
+        self.ask_with_number(key, &call).map(|(length, _)| length as usize)
+    }
+
+    fn ask_with_number(
+        &mut self,
+        key: &[u8],
+        call: &CollectionCall<'_>,
+    ) -> Result<(i64, Vec<u8>), &'static str> {
         if is_missing(&mut self.store, key) {
-            return Err(errors::READS_TOO_MUCH);
+            return Err(errors::NO_IMAGE);
         }
         let mut encoded = Vec::new();
         call.encode(&mut encoded);
         let command = Command { key, operation: Operation::Ask { call: &encoded, peek: true } };
         let stamp = self.store.stamp();
-        match self.store.read(&command, stamp) {
-            ReadOutcome::Done(outcome) => match outcome.status {
-                Status::Ok | Status::NotFound => Ok(outcome.value.unwrap_or_default().to_vec()),
-                _ => Err(errors::READS_TOO_MUCH),
-            },
-            ReadOutcome::Due => Ok(Vec::new()),
+        let ReadOutcome::Done(outcome) = self.store.read(&command, stamp) else {
+            return Ok((0, Vec::new()));
+        };
+        let answer = outcome.value.unwrap_or_default();
+        self.asked_bytes += match outcome.status {
+            // So much was put together before it was given up.
+            Status::Overflow => ANSWER_BYTES_MAX,
+            _ => answer.len().max(NAME_BYTES * call.elements.count()),
+        };
+        match outcome.status {
+            Status::Ok | Status::NotFound if self.asked_bytes <= FOUND_BYTES_MAX => {
+                Ok((outcome.number as i64, answer.to_vec()))
+            }
+            _ => Err(errors::READS_TOO_MUCH),
         }
     }
 
@@ -259,7 +299,7 @@ impl<'f> Stage<'f> {
         call: &CollectionCall<'_>,
     ) -> Result<(i64, Vec<u8>), &'static str> {
         if is_missing(&mut self.store, key) {
-            return Err(errors::READS_TOO_MUCH);
+            return Err(errors::NO_IMAGE);
         }
         let mut encoded = Vec::new();
         call.encode(&mut encoded);
@@ -360,13 +400,14 @@ impl<'f> Stage<'f> {
             }
             rest = behind;
         }
-        Ok(replies)
+        if self.searches.is_some() { Ok(replies) } else { Err(Failure::TooLarge) }
     }
 
     /// Whether there is no room for what another command may write. One more always fits, but for
     /// one with very many keys.
     fn is_full(&self, request: &[u8]) -> bool {
         self.found.len() + self.outcomes.len() >= TRANSACTION_COMMANDS_MAX
+            || self.searches.is_none()
             || self.effects.len() + request.len() > TRANSACTION_BYTES_MAX
             || self.published_bytes + request.len() > TRANSACTION_BYTES_MAX
     }
@@ -407,6 +448,7 @@ impl<'f> Stage<'f> {
             }
         });
         is_too_large |= self.found.len() + self.outcomes.len() > TRANSACTION_COMMANDS_MAX;
+        is_too_large |= self.searches.is_none();
         if !is_too_large && let Ok(reply) = reply {
             return Ok(reply);
         }
@@ -427,7 +469,9 @@ impl<'f> Stage<'f> {
         self.timeless_bytes = 0;
         self.outcomes.truncate(mark.outcomes);
         let (mut encoded, mut ordinal) = (&self.effects[..], 0);
+        let searches = self.searches.insert(Searches::default());
         while let Some((command, length)) = next_step(encoded) {
+            searches.admit(&self.store, &command);
             self.store.apply(written(ordinal), &command, Answer::Unwanted);
             encoded = &encoded[length..];
             ordinal += 1;
@@ -436,17 +480,17 @@ impl<'f> Stage<'f> {
 
     /// Carries a command out on the copy, and returns its reply.
     fn call(&mut self, request: &[u8], context: &mut SessionContext<'_>) -> Vec<u8> {
-        let Stage { store, aside, effects, outcomes, calls, published_bytes, .. } = self;
+        let Stage { store, aside, effects, outcomes, searches, calls, published_bytes, .. } = self;
         aside.run(request, context);
         if aside.has_errand() {
             // It would keep the replies of all that comes behind it.
             *aside = Aside::detached(Resp::Resp2);
             return error_reply(errors::TRANSACTION_TOO_LARGE);
         }
-        let mut looks_into_missing = false;
+        let mut missing = None;
         aside.carry_out(context.buffers, |token, command, replies| {
-            if looks_into_missing_key(store, command) {
-                looks_into_missing = true;
+            if let Some(text) = why_not_on_copy(store, command) {
+                missing = Some(text);
                 return replies.push(Reply::bare(token, Status::TooLarge), None);
             }
             if command.operation.is_read() {
@@ -455,6 +499,10 @@ impl<'f> Stage<'f> {
                     outcome.push_to(replies, token);
                 }
                 return;
+            }
+            if !searches.as_mut().is_some_and(|searches| searches.admit(store, command)) {
+                *searches = None;
+                return replies.push(Reply::bare(token, Status::Overloaded), None);
             }
             let outcome = store.apply(written(outcomes.len()), command, Answer::Wanted);
             if let Operation::Transaction { commands } = command.operation {
@@ -476,12 +524,12 @@ impl<'f> Stage<'f> {
         }
         let mut reply = Vec::new();
         aside.take_replies(context.buffers, &mut reply);
-        if looks_into_missing { error_reply(errors::READS_TOO_MUCH) } else { reply }
+        missing.map_or(reply, error_reply)
     }
 }
 
-/// What a key has on the copy whose collection is too long to be read. It can be removed, replaced,
-/// renamed and given another deadline like any other.
+/// What a key has on the copy whose collection has no image, and is too long to be read. It can be
+/// removed, replaced, renamed and given another deadline like any other.
 const MISSING: &[u8] = b"too long to be on a copy";
 
 /// The kind of collection that a key has, if that was not read.
@@ -507,28 +555,30 @@ fn is_missing(store: &mut Store, key: &[u8]) -> bool {
     missing_kind(store, key).is_some()
 }
 
-/// Whether a command does something with the elements of a collection that was not read. One that
-/// is for others than those is refused by the store.
-fn looks_into_missing_key(store: &mut Store, command: &Command<'_>) -> bool {
+/// The text of an error, if a command does something with elements that are not on the copy. One
+/// that is for another kind is refused by the store.
+fn why_not_on_copy(store: &mut Store, command: &Command<'_>) -> Option<&'static str> {
     match command.operation {
         Operation::Ask { call, .. } | Operation::Change { call } => {
-            let Some(call) = CollectionCall::decode(call) else { return false };
+            let call = CollectionCall::decode(call)?;
             match call.kind {
                 // Only what new entries have to follow is on the copy.
-                Kind::Stream => call.action != Action::Append,
-                kind => missing_kind(store, command.key) == Some(kind),
+                Kind::Stream => (call.action != Action::Append).then_some(errors::STREAM_ON_COPY),
+                kind => {
+                    (missing_kind(store, command.key) == Some(kind)).then_some(errors::NO_IMAGE)
+                }
             }
         }
         Operation::Transaction { commands: mut encoded } => {
             while let Ok((command, length)) = Command::decode(encoded) {
-                if looks_into_missing_key(store, &command) {
-                    return true;
+                if let Some(text) = why_not_on_copy(store, &command) {
+                    return Some(text);
                 }
                 encoded = &encoded[length..];
             }
-            false
+            None
         }
-        _ => false,
+        _ => None,
     }
 }
 
@@ -583,16 +633,21 @@ fn settings(context: &SessionContext<'_>) -> StoreSettings {
 
 fn copy(found: &[Found], spare: Option<Store>, context: &SessionContext<'_>) -> Store {
     let mut store = spare.unwrap_or_else(|| Store::new(settings(context)));
-    // Deadlines are in the shard's time, which may differ from this node's.
-    let now = found.iter().find_map(|found| {
+    // Deadlines are in the shard's time, which may differ from this node's. At the earliest of these
+    // times no key that was found is due.
+    let times = found.iter().filter_map(|found| {
         let reply = found.reply?;
         Some(Millis(reply.expires_at?.0.saturating_sub(reply.expires_in?.0)))
     });
     // Nobody is to know which names share a segment.
     let key_secret = Some(context.now.monotonic.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
-    let opening = Opening::at(now.unwrap_or(context.now.wall));
+    let opening = Opening::at(times.min().unwrap_or(context.now.wall));
     store.begin_entry(Opening { key_secret, ..opening });
-    for Found { key, reply, value } in found {
+    for Found { key, reply, value, image } in found {
+        if let Some(image) = image {
+            store.put_image(key, image);
+            continue;
+        }
         let Some(reply) = reply else { continue };
         let is_missing = reply.status == Status::TooLarge;
         let Some(value) = value.as_deref().or(is_missing.then_some(MISSING)) else { continue };

@@ -89,6 +89,11 @@ impl Segmented {
         self.records.copy(0..self.len(), &mut packed, bytes_max).then_some(packed)
     }
 
+    /// Bytes that it has at most if it is packed.
+    pub fn packed_bytes_max(&self) -> usize {
+        self.records.accounted_bytes()
+    }
+
     /// Elements, fields or members.
     pub fn len(&self) -> usize {
         self.records.len()

@@ -53,9 +53,14 @@ impl Replica {
         Ok(())
     }
 
+    /// Whether what it holds is a state that the shard has had, as far as it knows.
+    pub fn shows_its_store(&self) -> bool {
+        self.stopped.is_none() && self.formation.is_some() && !self.withholds()
+    }
+
     /// Answers a read at once from what is applied here. Says whether there is anything.
     pub fn read_as_it_is(&mut self, parcel: &Parcel<'_>, courier: &mut Courier<'_>) -> bool {
-        if self.stopped.is_some() || self.formation.is_none() || self.withholds() {
+        if !self.shows_its_store() {
             return false;
         }
         let Ok((command, _)) = Command::decode(parcel.command) else { return false };

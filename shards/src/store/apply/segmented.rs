@@ -8,7 +8,7 @@ use super::{Effect, OldValue, Source, Target};
 use crate::collections::{
     Action, Becomes, Call, Changed, DELIVERED_MAX, Kind, PACKED_BYTES_MAX, Segmented,
 };
-use crate::command::{Operation, start_len_max};
+use crate::command::Operation;
 use crate::ids::Millis;
 use crate::reply::Status;
 use crate::store::arena::Address;
@@ -129,7 +129,7 @@ impl Store {
     }
 
     /// Lets the key have a reference for its value.
-    fn refer(
+    pub(super) fn refer(
         &mut self,
         target: Target<'_>,
         kind: Kind,
@@ -185,7 +185,8 @@ impl Store {
     }
 
     /// Answers a read that is not a question about collections, of an entry whose collection is in
-    /// segments. Who wants the value gets it packed, if it is not longer than values may be.
+    /// segments. `Get` packs it, if it is not longer than values may be; see
+    /// [`Operation::GetStart`] for that.
     pub(in crate::store) fn read_segments(
         &mut self,
         (address, reference): (Address, Reference),
@@ -215,18 +216,18 @@ impl Store {
             _ => return outcome,
         }
         let bytes_max = usize::try_from(self.value_bytes_max).unwrap_or(usize::MAX);
+        let is_start = matches!(operation, Operation::GetStart { .. });
+        if is_start && flags != Kind::Stream.flags() {
+            let bytes = collection.map_or(0, Segmented::packed_bytes_max).min(bytes_max);
+            return Outcome { status: Status::TooLarge, number: bytes as u64, ..outcome };
+        }
         let Some(packed) = collection.and_then(|collection| collection.to_packed(bytes_max)) else {
             (outcome.status, outcome.number) = (Status::TooLarge, 0);
             return outcome;
         };
-        let length = packed.len();
-        let wanted = match *operation {
-            Operation::GetStart { halvings, .. } => start_len_max(length, halvings),
-            _ => length,
-        };
+        outcome.number = packed.len() as u64;
         self.parting = packed;
-        outcome.number = length as u64;
-        outcome.value = Some(&self.parting[..length.min(wanted)]);
+        outcome.value = Some(&self.parting);
         outcome
     }
 }

@@ -1,0 +1,269 @@
+//! Scripts, and commands on several keys, on long collections: against real stores, of which the
+//! one of this node may be behind.
+
+use std::collections::VecDeque;
+
+use shards::collections::{Action, Call, Kind, push_element};
+use shards::command::{Command, ExpireCondition, Expiry, Operation};
+use shards::ids::{Eviction, Index, Millis, Version};
+use shards::reply::{Replies, Token};
+use shards::request::ReadFrom;
+use shards::store::{Answer, Opening, ReadOutcome, Store, StoreSettings};
+
+use crate::commands::errors;
+use crate::commands::scripts::images::Images;
+use crate::session::PortKind;
+use crate::session::tests::{Rig, WALL_MS};
+
+/// A session on a node that follows.
+struct Follower {
+    rig: Rig,
+    leader: Store,
+    replica: Store,
+    /// What the replica has not applied yet.
+    backlog: VecDeque<(Version, Vec<u8>)>,
+    /// Whether it never does.
+    is_stuck: bool,
+    index: u64,
+    /// Bytes of values that rounds and clients have read.
+    read_bytes: usize,
+}
+
+fn store() -> Store {
+    let mut store = Store::new(StoreSettings {
+        bytes_max: 1 << 30,
+        value_bytes_max: 1 << 20,
+        eviction: Eviction::Lru,
+        touch_interval: Millis(0),
+    });
+    store.begin_entry(Opening { key_secret: Some(7), ..Opening::at(Millis(WALL_MS)) });
+    store
+}
+
+impl Follower {
+    fn new() -> Self {
+        Follower {
+            rig: Rig::new(PortKind::AnyCore),
+            leader: store(),
+            replica: store(),
+            backlog: VecDeque::new(),
+            is_stuck: false,
+            index: 0,
+            read_bytes: 0,
+        }
+    }
+
+    fn write(&mut self, command: &Command<'_>, token: Token, replies: &mut Replies) {
+        self.index += 1;
+        let (version, mut encoded) = (Version::new(1, Index(self.index), 0), Vec::new());
+        command.encode(&mut encoded);
+        self.backlog.push_back((version, encoded));
+        self.leader.apply(version, command, Answer::Wanted).push_to(replies, token);
+    }
+
+    /// A write of another client.
+    fn other(&mut self, key: &str, operation: Operation<'_>) {
+        let command = Command { key: key.as_bytes(), operation };
+        self.write(&command, Token::default(), &mut Replies::default());
+    }
+
+    /// Lets another client add members to a set, or elements to a list.
+    fn add(&mut self, key: &str, kind: Kind, names: impl Iterator<Item = String>) {
+        let mut call = Vec::new();
+        let action = if kind == Kind::List { Action::Push } else { Action::Put };
+        Call::new(kind, action).encode(&mut call);
+        names.for_each(|name| push_element(&mut call, name.as_bytes()));
+        self.other(key, Operation::Change { call: &call });
+    }
+
+    /// The same with numbers of a hundred digits.
+    fn fill(&mut self, key: &str, kind: Kind, numbers: std::ops::Range<usize>) {
+        self.add(key, kind, numbers.map(|number| format!("{number:0100}")));
+    }
+
+    fn catch_up(&mut self) {
+        for (version, encoded) in self.backlog.drain(..) {
+            let (command, _) = Command::decode(&encoded).expect("a command");
+            self.replica.apply(version, &command, Answer::Unwanted);
+        }
+    }
+
+    /// One step of the scripts, and the answers to it. Returns whether there was anything to do.
+    fn step(&mut self) -> bool {
+        let was_due = self.rig.scripts.is_due();
+        self.rig.advance_scripts();
+        for wish in self.rig.scripts.take_wishes() {
+            let images = wish.keys.iter().map(|key| self.replica.image(key)).collect();
+            self.rig.scripts.take_images(Images { shard: wish.shard, images });
+        }
+        let (batch, mut replies) = (std::mem::take(&mut self.rig.requests), Replies::default());
+        for request in batch.requests() {
+            let (command, _) = Command::decode(batch.command_bytes(request)).expect("a command");
+            if !request.is_read {
+                self.write(&command, request.token, &mut replies);
+                continue;
+            }
+            if request.read_from == ReadFrom::Replica && !self.is_stuck {
+                self.catch_up();
+            }
+            let ReadOutcome::Done(outcome) = self.leader.read(&command, Millis(WALL_MS)) else {
+                panic!("time stands still");
+            };
+            self.read_bytes += outcome.value.map_or(0, <[u8]>::len);
+            outcome.push_to(&mut replies, request.token);
+        }
+        replies.headers.iter().for_each(|reply| self.rig.reply(*reply, replies.value(reply)));
+        was_due || !batch.is_empty()
+    }
+
+    fn send(&mut self, words: &[&str]) {
+        let (words, mut input): (Vec<_>, _) =
+            (words.iter().map(|w| w.as_bytes()).collect(), vec![]);
+        proto::resp::encode::request(&mut input, &words);
+        self.rig.feed(&input);
+    }
+
+    fn reply(&mut self) -> String {
+        while self.step() {}
+        String::from_utf8_lossy(&self.rig.output()).trim_end().replace("\r\n", " ")
+    }
+
+    fn command(&mut self, line: &str) -> String {
+        self.send(&line.split(' ').collect::<Vec<_>>());
+        self.reply()
+    }
+
+    fn eval(&mut self, script: &str, key: &str) -> String {
+        self.send(&["EVAL", script, "1", key]);
+        self.reply()
+    }
+}
+
+const COUNT: &str = "return redis.call('SCARD', KEYS[1])";
+
+#[test]
+fn a_script_works_on_a_long_collection_without_reading_it() {
+    let mut node = Follower::new();
+    node.fill("k", Kind::Set, 0..20_000);
+    node.catch_up();
+    let script = "return {redis.call('SADD', KEYS[1], 'new'), redis.call('SCARD', KEYS[1]), \
+                  redis.call('SREM', KEYS[1], ('0'):rep(100), 'none')}";
+    assert_eq!(node.eval(script, "k"), "*3 :1 :20001 :1");
+    assert_eq!(node.read_bytes, 0);
+    assert_eq!(node.command("SISMEMBER k new"), ":1");
+    // What fails leaves nothing behind, neither on the image nor where that is from.
+    node.catch_up();
+    let digest = node.replica.digest();
+    assert!(node.eval("redis.call('SPOP', KEYS[1], 500) error()", "k").starts_with("-ERR"));
+    assert_eq!(node.eval(COUNT, "k"), ":20000");
+    node.replica.check();
+    assert_eq!((node.replica.digest(), node.leader.digest()), (digest, digest));
+}
+
+#[test]
+fn a_script_never_sees_what_a_replica_has_that_is_behind() {
+    for (members, is_stuck) in [(20_000, false), (1_000, true), (20_000, true)] {
+        let mut node = Follower::new();
+        node.fill("k", Kind::Set, 0..members);
+        node.catch_up();
+        node.fill("k", Kind::Set, members..members + 1);
+        node.is_stuck = is_stuck;
+        let reply = node.eval(COUNT, "k");
+        match (members, is_stuck) {
+            (20_000, true) => assert!(reply.contains(errors::NO_IMAGE), "{reply}"),
+            _ => assert_eq!(reply, format!(":{}", members + 1)),
+        }
+        assert_eq!(node.read_bytes > 0, members == 1_000, "only a copy is read");
+    }
+}
+
+#[test]
+fn a_script_has_the_deadline_that_goes_with_the_elements_it_sees() {
+    let expire = |ms| {
+        let (expiry, condition) = (Expiry::In(Millis(ms)), ExpireCondition::Always);
+        Operation::Expire { expiry, condition, return_value: false }
+    };
+    let script = "redis.call('SADD', KEYS[1], 'mine') \
+                  return {redis.call('SCARD', KEYS[1]), redis.call('PTTL', KEYS[1])}";
+    let mut node = Follower::new();
+    node.fill("k", Kind::Set, 0..20_000);
+    node.catch_up();
+    // The replica has the same elements, and knows of no deadline.
+    node.other("k", expire(5_000));
+    node.is_stuck = true;
+    assert_eq!(node.eval(script, "k"), "*2 :20001 :5000");
+    // It is ahead of what was read.
+    node.send(&["EVAL", script, "1", "k"]);
+    node.step();
+    node.fill("k", Kind::Set, 20_000..20_001);
+    node.other("k", expire(7_000));
+    node.catch_up();
+    let index = node.index;
+    assert_eq!(node.reply(), "*2 :20002 :7000");
+    assert_eq!(node.index, index + 1, "it did not have to begin anew");
+}
+
+#[test]
+fn a_script_begins_anew_if_the_collection_changes_behind_its_image() {
+    let mut node = Follower::new();
+    node.fill("k", Kind::Set, 0..1_000);
+    node.catch_up();
+    let script = "local n = redis.call('SCARD', KEYS[1]) redis.call('SADD', KEYS[1], n) return n";
+    node.send(&["EVAL", script, "1", "k"]);
+    // It is read, and its image is taken.
+    node.step();
+    node.step();
+    node.fill("k", Kind::Set, 1_000..1_001);
+    assert_eq!(node.reply(), ":1001");
+    assert_eq!(node.command("SMISMEMBER k 1000 1001"), "*2 :0 :1");
+}
+
+#[test]
+fn a_script_that_would_search_more_than_its_shard_allows_has_done_nothing() {
+    let mut node = Follower::new();
+    node.fill("k", Kind::List, 0..100_000);
+    let remove = |count| {
+        let element = "('0'):rep(100 - #tostring(i)) .. i";
+        format!("for i = 1, {count} do redis.pcall('LREM', KEYS[1], 1, {element}) end")
+    };
+    let reply = node.eval(&remove(12), "k");
+    assert_eq!(reply, format!("-{}", errors::TRANSACTION_TOO_LARGE));
+    assert_eq!(node.command("LLEN k"), ":100000");
+    node.command("MULTI");
+    node.send(&["EVAL", &remove(11), "1", "k"]);
+    node.command("LREM k 1 none");
+    assert_eq!(node.command("EXEC"), reply);
+    // Of two that may search so much each, the second waits for the next round.
+    node.send(&["EVAL", &remove(11), "1", "k"]);
+    node.send(&["EVAL", &remove(31).replace("i = 1,", "i = 21,"), "1", "k"]);
+    assert_eq!(node.reply(), "$-1 $-1");
+    assert_eq!(node.command("LLEN k"), ":99978");
+}
+
+#[test]
+fn a_small_set_is_combined_with_one_that_is_too_large_to_be_read() {
+    let mut node = Follower::new();
+    node.fill("{k}large", Kind::Set, 0..50_000);
+    node.add("{k}large", Kind::Set, ["a", "c"].map(String::from).into_iter());
+    node.command("SADD {k}small c b a");
+    node.command("ZADD {k}scored 1 a 2 b 3 c");
+    let members: String = (0..1_000).map(|number| format!(" {number} m{number}")).collect();
+    node.command(&format!("ZADD {{k}}many 10 c{members}"));
+    for (command, reply) in [
+        ("SINTER {k}large {k}small", "*2 $1 a $1 c"),
+        ("SDIFF {k}small {k}large", "*1 $1 b"),
+        ("SINTERCARD 2 {k}large {k}none", ":0"),
+        ("ZINTER 3 {k}large {k}many {k}scored WEIGHTS 100 2 1 WITHSCORES", "*2 $1 c $3 123"),
+        ("ZDIFF 2 {k}scored {k}many WITHSCORES", "*4 $1 a $1 1 $1 b $1 2"),
+        ("SUNION {k}large {k}small", &format!("-{}", errors::READS_TOO_MUCH)),
+    ] {
+        assert_eq!(node.command(command), reply, "{command}");
+    }
+    // Where it is not much smaller, the other is asked all the same.
+    node.fill("{k}some", Kind::Set, 45_000..55_000);
+    assert_eq!(node.command("SINTERCARD 2 {k}large {k}some"), ":5000");
+    // One command has a limit, however often it names a key.
+    let often = |count| format!("SINTERCARD {count}{}", " {k}some".repeat(count));
+    assert_eq!(node.command(&often(15)), ":10000");
+    assert_eq!(node.command(&often(18)), format!("-{}", errors::READS_TOO_MUCH));
+}
