@@ -13,7 +13,9 @@
 //! Numbers are never used again, so what a removed consumer has left behind is nobody else's.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
+use super::super::Kind;
 use super::super::call::{Action, Call};
 use super::super::packed::{Record, push_absent, push_element};
 use super::super::stream::{DeliveredAt, Delivery, StreamId};
@@ -220,6 +222,13 @@ impl Segmented {
         found
     }
 
+    /// Where in the ledger all is that has a name which begins like this.
+    fn places_with(&self, prefix: &[u8]) -> Range<usize> {
+        let ledger = self.ledger();
+        let start = ledger.count_where(|record| record.name < prefix);
+        start..ledger.count_where(|r| r.name < prefix || r.name.starts_with(prefix))
+    }
+
     /// How much is pending for each consumer of a group, by their numbers.
     fn pending_counts(&self, group: Group) -> BTreeMap<u64, u64> {
         let mut counts = BTreeMap::new();
@@ -233,7 +242,7 @@ impl Segmented {
     fn describe_groups(&self, answer: &mut Vec<u8>) {
         for (name, group) in self.groups() {
             push_element(answer, name);
-            let pending: u64 = self.pending_counts(group).values().sum();
+            let pending = self.places_with(&group.prefix(PENDING)).len() as u64;
             for number in [self.consumers(group).len() as u64, pending] {
                 push_element(answer, &number.to_le_bytes());
             }
@@ -248,15 +257,17 @@ impl Segmented {
     }
 
     fn summarize_pending(&self, group: Group, answer: &mut Vec<u8>) {
-        let (mut first, mut last, mut count) = (None, StreamId::MIN, 0_u64);
-        self.visit_pending(group, StreamId::MIN, |id, _| {
-            first.get_or_insert(id);
-            (last, count) = (id, count + 1);
-            true
-        });
-        push_element(answer, &count.to_le_bytes());
-        push_element(answer, &first.unwrap_or_default().to_bytes());
-        push_element(answer, &last.to_bytes());
+        let places = self.places_with(&group.prefix(PENDING));
+        push_element(answer, &(places.len() as u64).to_le_bytes());
+        for place in [places.clone().next(), places.clone().next_back()] {
+            let found = place.and_then(|place| self.ledger().locate(place));
+            let record = found.and_then(|(segment, within)| {
+                self.ledger().packed(segment).records(Kind::Stream).nth(within)
+            });
+            let id =
+                record.and_then(|record| StreamId::from_bytes(record.name.last_chunk::<16>()?));
+            push_element(answer, &id.unwrap_or_default().to_bytes());
+        }
         let counts = self.pending_counts(group);
         for (name, consumer) in self.consumers(group) {
             if let Some(count) = counts.get(&consumer.number) {
@@ -428,10 +439,8 @@ impl Segmented {
 
     /// Removes all of the ledger that has a name which begins like this.
     fn remove_with(&mut self, prefix: &[u8]) {
-        let ledger = self.ledger_mut();
-        let start = ledger.count_where(|record| record.name < prefix);
-        let end = ledger.count_where(|r| r.name < prefix || r.name.starts_with(prefix));
-        ledger.remove(start..end);
+        let places = self.places_with(prefix);
+        self.ledger_mut().remove(places);
     }
 
     fn consumer(&self, group: Group, name: &[u8]) -> Option<Consumer> {
