@@ -16,7 +16,7 @@
 
 use crate::collections::Call;
 use crate::ids::{Eviction, Millis, Version};
-use crate::string_question::StringQuestion;
+use crate::strings::{Alteration, Question};
 use crate::transaction;
 
 /// Longest key in bytes: the length field's range.
@@ -160,10 +160,10 @@ pub enum Operation<'a> {
         /// Whether it does not count as a use of the key.
         peek: bool,
     },
-    /// Read: ask something of a part of a string, which an absent key has none of. The answer is
+    /// Read: ask something of a string, which an absent key has no bytes of. The answer is
     /// the value, or `number`. `WrongKind` if the key has a collection.
     Examine {
-        /// The [`StringQuestion`], encoded.
+        /// The [`Question`], encoded.
         question: &'a [u8],
         /// Whether it does not count as a use of the key.
         peek: bool,
@@ -260,6 +260,12 @@ pub enum Operation<'a> {
         offset: u32,
         /// The bit.
         bit: bool,
+    },
+    /// Do something to a string; the answer is the value and `number`. Flags and deadline stay. It
+    /// counts as a use of the key even if nothing changes.
+    Alter {
+        /// The [`Alteration`], encoded.
+        alteration: &'a [u8],
     },
     /// memcached's counter: an unsigned 64-bit integer in decimal that wraps upwards and stops at
     /// zero downwards. `number` is the result. Flags and deadline stay.
@@ -383,6 +389,7 @@ const TAKE_OVER: u8 = 32;
 const SET_BARE: u8 = 33;
 /// `Set` where all but the time are, with that alone.
 const SET_TIMED: u8 = 34;
+const ALTER: u8 = 35;
 
 /// What distinguishes `GetStart`, which most reads are, from `Get`; its halvings stand above.
 const START: u8 = 2;
@@ -455,6 +462,7 @@ impl<'a> Command<'a> {
             Operation::Ask { call, .. } | Operation::Change { call } => call,
             Operation::TakeOver { from, .. } => from,
             Operation::Examine { question, .. } => question,
+            Operation::Alter { alteration } => alteration,
             _ => &[],
         }
     }
@@ -493,6 +501,7 @@ impl<'a> Command<'a> {
             Operation::Ask { peek, .. } => header(ASK, u8::from(peek)),
             Operation::Examine { peek, .. } => header(EXAMINE, u8::from(peek)),
             Operation::Change { .. } => header(CHANGE, 0),
+            Operation::Alter { .. } => header(ALTER, 0),
             Operation::KeyCount => header(KEY_COUNT, 0),
             Operation::Scan { cursor, count } => {
                 header(SCAN, 0);
@@ -580,7 +589,7 @@ impl<'a> Command<'a> {
     pub fn check(bytes: &[u8]) -> Result<usize, DecodeError> {
         let layout = Layout::of(bytes)?;
         match layout.code {
-            LIMIT | EXPIRE | TRANSACTION | ASK | EXAMINE | CHANGE | INCREMENT_FLOAT => {
+            LIMIT | EXPIRE | TRANSACTION | ASK | EXAMINE | CHANGE | ALTER | INCREMENT_FLOAT => {
                 Command::decode(bytes).map(|(_, length)| length)
             }
             _ => Ok(layout.end),
@@ -636,6 +645,7 @@ impl<'a> Command<'a> {
             ASK => Operation::Ask { call: checked_call(value, true)?, peek },
             EXAMINE => Operation::Examine { question: checked_question(value)?, peek },
             CHANGE => Operation::Change { call: checked_call(value, false)? },
+            ALTER => Operation::Alter { alteration: checked_alteration(value)? },
             KEY_COUNT => Operation::KeyCount,
             SCAN => Operation::Scan { cursor: fields.u64_at(0), count: fields.u32_at(8) },
             FLUSH => Operation::Flush,
@@ -719,7 +729,7 @@ static FORMS: [Option<(u8, bool)>; 256] = {
     while code < forms.len() {
         forms[code] = match code as u8 {
             GET | INSPECT | KEY_COUNT | FLUSH => Some((0, false)),
-            SET_BARE | TRANSACTION | ASK | EXAMINE | CHANGE | TAKE_OVER => Some((0, true)),
+            SET_BARE | TRANSACTION | ASK | EXAMINE | CHANGE | ALTER | TAKE_OVER => Some((0, true)),
             SET_BIT => Some((4, false)),
             OVERWRITE => Some((4, true)),
             INCREMENT | INCREMENT_FLOAT | DELETE | EXPIRE | LIMIT => Some((8, false)),
@@ -782,7 +792,11 @@ fn checked_call(bytes: &[u8], is_read: bool) -> Result<&[u8], DecodeError> {
 
 /// A question about a string.
 fn checked_question(bytes: &[u8]) -> Result<&[u8], DecodeError> {
-    StringQuestion::decode(bytes).map(|_| bytes).ok_or(DecodeError::BadField)
+    Question::decode(bytes).map(|_| bytes).ok_or(DecodeError::BadField)
+}
+
+fn checked_alteration(bytes: &[u8]) -> Result<&[u8], DecodeError> {
+    Alteration::decode(bytes).map(|_| bytes).ok_or(DecodeError::BadField)
 }
 
 /// What `Set` and `Publish` say besides the value.

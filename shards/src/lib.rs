@@ -25,7 +25,7 @@ pub mod reply;
 mod reply_item;
 pub mod request;
 pub mod store;
-pub mod string_question;
+pub mod strings;
 pub mod transaction;
 mod upkeep;
 pub mod wal;

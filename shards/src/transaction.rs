@@ -57,6 +57,7 @@ pub(crate) fn check(mut encoded: &[u8]) -> Result<usize, DecodeError> {
             | Operation::IncrementFloat { .. }
             | Operation::Overwrite { .. }
             | Operation::SetBit { .. }
+            | Operation::Alter { .. }
             | Operation::Count { .. }
             | Operation::Delete { .. }
             | Operation::Ask { .. }

@@ -23,6 +23,8 @@ pub const WRONG_KIND: &str = "WRONGTYPE Operation against a key holding the wron
 pub const NOT_A_FLOAT: &str = "ERR value is not a valid float";
 /// A sum would be no number that can be written.
 pub const NO_FLOAT: &str = "ERR increment would produce NaN or Infinity";
+/// A string that is taken for a sketch is none.
+pub const NO_SKETCH: &str = "WRONGTYPE Key is not a valid HyperLogLog string value.";
 /// Keys of different slots where they must share one.
 pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 /// What is asked in a transaction is more than one can have.

@@ -83,7 +83,10 @@ pub fn execute(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>) -> E
     let spec = table::find(arguments.at(0));
     let company = match execution.settings.next_command {
         NextCommand::Queue => transactions::company(execution.connection, spec),
-        _ => spec.map_or(Company::Requests, |spec| spec.flags.company()),
+        _ => spec.map_or(Company::Requests, |spec| match spec.flags.company() {
+            Company::Scripts if hyperloglog::counts_one(spec, arguments) => Company::Requests,
+            company => company,
+        }),
     };
     if execution.connection.must_wait(company) {
         return Executed::Barred;

@@ -1,7 +1,7 @@
 //! How the engine's outcomes are put into RESP.
 
 use proto::resp::{Version, encode};
-use shards::collections::Kind;
+use shards::collections::{Elements, Kind};
 use shards::ids::Millis;
 use shards::reply::{Reply, Status};
 use shards::store::accounted_bytes;
@@ -28,6 +28,10 @@ pub enum Shape {
     Number,
     /// The same for the length of a string.
     Length,
+    /// The same for what a sketch says.
+    Sketched,
+    /// An array of the integers in the elements, with nil for absent ones.
+    Integers,
     /// What comes of a question about a collection, or a change of one.
     Collected(Form),
     /// What comes of moving an element of a collection: the answer to a transaction.
@@ -55,6 +59,16 @@ pub enum Shape {
 /// The name that TYPE has for a value.
 pub fn type_name(kind: Option<Kind>) -> &'static str {
     kind.map_or("string", Kind::name)
+}
+
+fn integers(elements: Elements<'_>, version: Version, out: &mut Vec<u8>) {
+    encode::array(out, elements.count());
+    for element in elements {
+        match element.and_then(<[u8]>::first_chunk) {
+            Some(integer) => encode::integer(out, i64::from_le_bytes(*integer)),
+            None => encode::nil(out, version),
+        }
+    }
 }
 
 /// What a reply needs to know of its request.
@@ -110,7 +124,15 @@ impl RespReply {
             (Shape::Float, Status::NotANumber) => {
                 encode::error(out, errors::NOT_A_FLOAT.as_bytes());
             }
-            (Shape::Number | Shape::Length, Ok) => encode::integer(out, reply.number as i64),
+            (Shape::Number | Shape::Length | Shape::Sketched, Ok) => {
+                encode::integer(out, reply.number as i64)
+            }
+            (Shape::Sketched, Status::NotANumber) => {
+                encode::error(out, errors::NO_SKETCH.as_bytes())
+            }
+            (Shape::Integers, Ok) => {
+                integers(Elements::of(value.unwrap_or_default()), self.version, out)
+            }
             (Shape::Number | Shape::Length, NotFound) => encode::integer(out, 0),
             (Shape::Renamed, Exists) => encode::integer(out, 0),
             (Shape::OneOrZero | Shape::Renamed, Ok) => encode::integer(out, 1),

@@ -4,7 +4,7 @@
 use proto::resp::request::Arguments;
 use proto::resp::{encode, parse_integer};
 use shards::command::Operation;
-use shards::string_question::{Sought, StringQuestion};
+use shards::strings::{Alteration, PartQuestion, Question, Sought};
 
 use super::render::Shape;
 use super::scripts::rounds::Native;
@@ -13,14 +13,35 @@ use super::{Execution, errors};
 
 impl Execution<'_, '_> {
     /// Asks something of the string at position 1.
-    fn ask_string(&mut self, arguments: Arguments<'_>, question: StringQuestion) {
-        let shape = match question.sought {
-            Sought::Bytes => Shape::Value,
-            _ => Shape::Number,
-        };
-        let peek = self.connection.replies.is_peeking();
-        let question = &question.encode();
-        self.request_key(shape, arguments, Operation::Examine { question, peek });
+    pub(super) fn ask_string(
+        &mut self,
+        shape: Shape,
+        arguments: Arguments<'_>,
+        question: Question<'_>,
+    ) {
+        let (mut encoded, peek) =
+            (self.context.buffers.take(), self.connection.replies.is_peeking());
+        question.encode(&mut encoded);
+        self.request_key(shape, arguments, Operation::Examine { question: &encoded, peek });
+        self.context.buffers.give(encoded);
+    }
+
+    /// Does something to it.
+    pub(super) fn alter_string(
+        &mut self,
+        shape: Shape,
+        arguments: Arguments<'_>,
+        alteration: Alteration<'_>,
+    ) {
+        let mut encoded = self.context.buffers.take();
+        alteration.encode(&mut encoded);
+        self.request_key(shape, arguments, Operation::Alter { alteration: &encoded });
+        self.context.buffers.give(encoded);
+    }
+
+    fn ask_about_part(&mut self, arguments: Arguments<'_>, question: PartQuestion) {
+        let shape = if question.sought == Sought::Bytes { Shape::Value } else { Shape::Number };
+        self.ask_string(shape, arguments, Question::Part(question));
     }
 }
 
@@ -30,8 +51,8 @@ pub(super) fn range(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>)
     let (Some(start), Some(end)) = places else {
         return execution.error(errors::NOT_AN_INTEGER);
     };
-    let question = StringQuestion { sought: Sought::Bytes, range: [start, end], is_in_bits: false };
-    execution.ask_string(arguments, question);
+    let question = PartQuestion { sought: Sought::Bytes, range: [start, end], is_in_bits: false };
+    execution.ask_about_part(arguments, question);
 }
 
 /// Most bits of a string.
@@ -50,8 +71,10 @@ fn bit_place(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>) -> Opt
 pub(super) fn bit(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>) {
     if let Some(place) = bit_place(execution, arguments) {
         let range = [i64::from(place); 2];
-        execution
-            .ask_string(arguments, StringQuestion { sought: Sought::Bit, range, is_in_bits: true });
+        execution.ask_about_part(
+            arguments,
+            PartQuestion { sought: Sought::Bit, range, is_in_bits: true },
+        );
     }
 }
 
@@ -96,11 +119,12 @@ fn bit_range(
 /// BITOP AND | OR | XOR | NOT destination key \[key ...\]
 pub(super) fn combine(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>) {
     let word = arguments.at(1).to_ascii_uppercase();
-    let combine: fn(u8, u8) -> u8 = match &word[..] {
-        b"AND" => |one, other| one & other,
-        b"OR" => |one, other| one | other,
-        b"XOR" => |one, other| one ^ other,
-        b"NOT" if arguments.len() == 4 => |_, other| !other,
+    let combine: fn(&mut [u8], &[u8]) = match &word[..] {
+        b"AND" => |all, other| all.iter_mut().zip(other).for_each(|(byte, other)| *byte &= other),
+        b"OR" => |all, other| all.iter_mut().zip(other).for_each(|(byte, other)| *byte |= other),
+        b"XOR" => |all, other| all.iter_mut().zip(other).for_each(|(byte, other)| *byte ^= other),
+        // There is no other.
+        b"NOT" if arguments.len() == 4 => |_, _| {},
         b"NOT" => {
             return execution.error("ERR BITOP NOT must be called with a single source key.");
         }
@@ -117,11 +141,9 @@ pub(super) fn combine(execution: &mut Execution<'_, '_>, arguments: Arguments<'_
         let mut values = values.into_iter();
         let mut value = values.next().unwrap_or_default();
         if arguments.len() == 4 && arguments.at(1).eq_ignore_ascii_case(b"NOT") {
-            value.iter_mut().for_each(|byte| *byte = combine(0, *byte));
+            value.iter_mut().for_each(|byte| *byte = !*byte);
         }
-        for other in values {
-            value.iter_mut().zip(other).for_each(|(byte, other)| *byte = combine(*byte, other));
-        }
+        values.for_each(|other| combine(&mut value, &other));
         stage.replace_string(arguments.at(2), &value)?;
         encode::integer(out, length as i64);
         Ok(())
@@ -136,7 +158,7 @@ pub(super) fn count(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>)
     }
     if let Some((range, is_in_bits)) = bit_range(execution, arguments, 2) {
         execution
-            .ask_string(arguments, StringQuestion { sought: Sought::Count, range, is_in_bits });
+            .ask_about_part(arguments, PartQuestion { sought: Sought::Count, range, is_in_bits });
     }
 }
 
@@ -155,6 +177,6 @@ pub(super) fn first(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>)
         return execution.error(errors::SYNTAX);
     }
     if let Some((range, is_in_bits)) = bit_range(execution, arguments, 3) {
-        execution.ask_string(arguments, StringQuestion { sought, range, is_in_bits });
+        execution.ask_about_part(arguments, PartQuestion { sought, range, is_in_bits });
     }
 }

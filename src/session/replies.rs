@@ -31,7 +31,7 @@ use shards::headroom::HeadroomBuffer;
 use shards::ids::ShardId;
 use shards::reply::{Class, Reply, Status, Token};
 use shards::request::{ReadFrom, RequestBatch};
-use shards::string_question::StringQuestion;
+use shards::strings::Question;
 
 use crate::commands::binary::BinaryReply;
 use crate::commands::render::RespReply;
@@ -278,7 +278,7 @@ fn weight_of(operation: &Operation<'_>, value_bytes_max: usize) -> u16 {
         Operation::Ask { call, .. } if Call::passes_by_all(call) => SEARCH_WEIGHT,
         Operation::Ask { .. } => 1,
         Operation::Examine { question, .. } => {
-            let question = StringQuestion::decode(question);
+            let question = Question::decode(question);
             let bytes = question.map_or(0, |question| question.bytes_max(value_bytes_max));
             1 + (bytes / WEIGHT_BYTES) as u16
         }

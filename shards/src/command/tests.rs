@@ -50,6 +50,9 @@ fn samples() -> Vec<Command<'static>> {
         Operation::IncrementFloat { delta: -0.25 },
         Operation::Overwrite { offset: u32::MAX, value: b"x" },
         Operation::SetBit { offset: 7, bit: true },
+        Operation::Alter { alteration: b"\x07\xff\x3f\x33" },
+        Operation::Alter { alteration: b"\x06\x04\xc0\x01\0\0\0\x02\0\0\0\0\0\0\0" },
+        Operation::Examine { question: b"\x07", peek: false },
         Operation::TakeOver {
             from: b"other",
             how: TakeOver { removes: true, only_if_absent: false },

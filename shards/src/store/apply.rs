@@ -327,8 +327,11 @@ impl Store {
             Operation::Change { call } => self.change_collection(target, call, answer),
             Operation::Increment { delta } => self.increment(target, delta),
             Operation::IncrementFloat { delta } => self.increment_float(target, delta),
-            Operation::Overwrite { offset, value } => self.write_over(target, offset, value),
+            Operation::Overwrite { offset, value } => {
+                self.write_over(target, &[(offset as usize, value)])
+            }
             Operation::SetBit { offset, bit } => self.set_bit(target, offset, bit),
+            Operation::Alter { alteration } => self.alter(target, alteration),
             Operation::Count { delta, decrement, initial, version } => {
                 let change = if decrement { Change::Down(delta) } else { Change::Up(delta) };
                 match self.version_refusal(target, version, initial.is_some()) {
@@ -394,7 +397,7 @@ impl Store {
     }
 
     /// The outcome that describes an entry: `number` is the value's length.
-    fn describe(&self, address: Address) -> Effect {
+    pub(super) fn describe(&self, address: Address) -> Effect {
         let entry = self.entries.get(address);
         Effect {
             flags: entry.flags(),
@@ -729,6 +732,7 @@ fn is_for_strings(operation: &Operation<'_>) -> bool {
         | Operation::IncrementFloat { .. }
         | Operation::Overwrite { .. }
         | Operation::SetBit { .. }
+        | Operation::Alter { .. }
         | Operation::Count { .. } => true,
         Operation::Set { return_old, .. } | Operation::Delete { return_old, .. } => return_old,
         Operation::Expire { return_value, .. } => return_value,

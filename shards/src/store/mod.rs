@@ -59,7 +59,7 @@ use crate::contract::CoreConfig;
 use crate::defect::{self, Defect};
 use crate::ids::{Eviction, Millis, Version};
 use crate::reply::{Replies, Reply, Status, Token};
-use crate::string_question::{StringAnswer, StringQuestion};
+use alter::examined;
 use arena::{ARENA_BYTES_MAX, Address};
 use digest::Sum;
 use entries::{Content, Entries, Entry, NO_DEADLINE, NO_PLACE, Reference, Shape};
@@ -441,7 +441,7 @@ impl Store {
             self.statistics.misses += 1;
             return ReadOutcome::Done(match command.operation {
                 Operation::Ask { call, .. } => self.ask_collection(None, call, running),
-                Operation::Examine { question, .. } => examined(question, None),
+                Operation::Examine { question, .. } => examined(question, None, &mut self.parting),
                 _ => Outcome::bare(Status::NotFound),
             });
         };
@@ -476,7 +476,7 @@ impl Store {
                 (Status::WrongKind, None)
             }
             Operation::Examine { question, .. } => {
-                return ReadOutcome::Done(examined(question, Some(value)));
+                return ReadOutcome::Done(examined(question, Some(value), &mut self.parting));
             }
             Operation::Get { .. } => (Status::Ok, Some(value)),
             Operation::GetStart { halvings, .. } => {
@@ -939,18 +939,6 @@ impl Keys for StoredKeys<'_> {
     #[inline]
     fn prefetch(&self, address: Address) {
         self.entries.prefetch_start(address);
-    }
-}
-
-/// What a question about a string came to.
-fn examined<'a>(question: &[u8], value: Option<&'a [u8]>) -> Outcome<'a> {
-    let outcome = Outcome::bare(Status::Ok);
-    let Some(question) = StringQuestion::decode(question) else {
-        return Outcome::bare(Status::Invalid);
-    };
-    match question.answer(value) {
-        StringAnswer::Bytes(bytes) => Outcome { value: Some(bytes), ..outcome },
-        StringAnswer::Number(number) => Outcome { number: number as u64, ..outcome },
     }
 }
 

@@ -229,7 +229,7 @@ fn decode<'a>(kind: u8, content: &mut Reader<'a>) -> Option<Record<'a>> {
     Some(match kind {
         kind::SEGMENT => {
             let version = content.u32()?;
-            if !matches!(version, super::FORMAT_VERSION | super::FORMER_FORMAT_VERSION) {
+            if !matches!(version, super::OLDEST_FORMAT_VERSION..=super::FORMAT_VERSION) {
                 content.rest();
                 return Some(Record::OtherFormat(version));
             }
@@ -291,8 +291,10 @@ mod tests {
         let other = next(&mut Reader(&bytes));
         let later = super::super::FORMAT_VERSION + 1;
         assert!(matches!(other, Some((_, Record::OtherFormat(version))) if version == later));
-        bytes[7] = 3;
-        let former = next(&mut Reader(&bytes));
-        assert!(matches!(former, Some((_, Record::Segment(found))) if found == identity));
+        for version in [3, 4] {
+            bytes[7] = version;
+            let former = next(&mut Reader(&bytes));
+            assert!(matches!(former, Some((_, Record::Segment(found))) if found == identity));
+        }
     }
 }

@@ -456,7 +456,7 @@ fn a_new_operation_code_comes_with_a_new_format_of_the_log() {
     };
     assert_eq!(
         ((0..=u8::MAX).filter(is_known).count(), super::FORMAT_VERSION),
-        (26, 4),
+        (27, 5),
         "an older program takes an unknown code in a log of its own format for damage"
     );
 }

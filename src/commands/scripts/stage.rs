@@ -68,8 +68,6 @@ pub struct Stage<'f> {
     aside: Aside,
     /// The commands that write, encoded.
     pub effects: Vec<u8>,
-    /// So many bytes of them are known to name no point in time.
-    timeless_bytes: usize,
     /// What they came to.
     pub outcomes: Vec<Status>,
     /// What they search; `None` once a command was to search more than the shard would.
@@ -90,7 +88,6 @@ impl<'f> Stage<'f> {
             store: copy(found, spare, context),
             aside: Aside::detached(Resp::Resp2),
             effects: Vec::new(),
-            timeless_bytes: 0,
             outcomes: Vec::new(),
             searches: Some(Searches::default()),
             asked_bytes: 0,
@@ -208,21 +205,6 @@ impl<'f> Stage<'f> {
     /// Whether a key has a value.
     pub fn has(&mut self, key: &[u8]) -> bool {
         self.flags(key).is_some()
-    }
-
-    /// Whether a key that is on the copy may be gone at the shard: one of the commands so far names
-    /// a point in time, which may have passed when they are there.
-    pub fn may_have_expired(&mut self) -> bool {
-        while let Ok((command, length)) = Command::decode(&self.effects[self.timeless_bytes..]) {
-            if let Operation::Set { expiry, .. } | Operation::Expire { expiry, .. } =
-                command.operation
-                && matches!(expiry, Expiry::At(_))
-            {
-                return true;
-            }
-            self.timeless_bytes += length;
-        }
-        false
     }
 
     fn flags(&mut self, key: &[u8]) -> Option<u32> {
@@ -466,7 +448,6 @@ impl<'f> Stage<'f> {
     fn restore(&mut self, mark: Mark, context: &SessionContext<'_>) {
         self.store = copy(self.found, None, context);
         self.effects.truncate(mark.effects);
-        self.timeless_bytes = 0;
         self.outcomes.truncate(mark.outcomes);
         let (mut encoded, mut ordinal) = (&self.effects[..], 0);
         let searches = self.searches.insert(Searches::default());

@@ -1,12 +1,10 @@
-//! The commands that keep more in a string than text or a number, and are carried out where scripts
-//! are.
+//! The commands that keep more in a string than text or a number.
 
 use super::*;
 use crate::commands::{bit_fields, hyperloglog};
 use Group::{HyperLogLog, String as Value};
 
-const WRITES: Flags = WRITE.and(DENY_OOM).and(SCRIPTED);
-const READS: Flags = READ.and(SCRIPTED);
+const WRITES: Flags = WRITE.and(DENY_OOM);
 
 pub(super) const SKETCHES: &[CommandSpec] = &[
     command(
@@ -21,7 +19,7 @@ pub(super) const SKETCHES: &[CommandSpec] = &[
     command(
         "pfcount",
         -2,
-        READS,
+        READ.and(SCRIPTED),
         ALL_KEYS,
         HyperLogLog,
         ("2.8.9", "Returns about how many different elements there were."),
@@ -30,7 +28,7 @@ pub(super) const SKETCHES: &[CommandSpec] = &[
     command(
         "pfmerge",
         -2,
-        WRITES,
+        WRITES.and(SCRIPTED),
         ALL_KEYS,
         HyperLogLog,
         ("2.8.9", "Puts what several keys have counted together."),
@@ -48,7 +46,7 @@ pub(super) const SKETCHES: &[CommandSpec] = &[
     command(
         "bitfield_ro",
         -2,
-        READS,
+        READ,
         ONE_KEY,
         Value,
         ("6.0.0", "Reads integers of any width."),

@@ -297,8 +297,6 @@ fn an_element_for_a_large_sketch_is_a_few_bytes_for_the_log() {
     let many: String = (0..1_000).map(|number| format!(" {number}")).collect();
     dialogue(&mut rig, &[(&format!("PFADD k{many}"), ":1"), ("EXPIRE k 9", ":1")]);
     rig.feed(b"PFADD k another\r\n");
-    rig.answer();
-    rig.advance_scripts();
     assert!((1..100).contains(&rig.requests.bytes_len()), "{}", rig.requests.bytes_len());
     assert_eq!(rig.exchange(b""), b":1\r\n");
     dialogue(&mut rig, &[("PFADD k another", ":0"), ("TTL k", ":9")]);
@@ -324,7 +322,21 @@ fn a_sketch_that_expires_on_the_way_to_its_shard_leaves_no_fragment() {
 fn a_key_that_was_removed_is_not_on_the_copy_of_the_next_round() {
     let mut rig = Rig::new(PortKind::AnyCore);
     for _ in 0..2 {
-        dialogue(&mut rig, &[("PFADD k a", ":1"), ("PFCOUNT k", ":1"), ("DEL k", ":1")]);
+        dialogue(&mut rig, &[("PFADD k a", ":1"), ("PFCOUNT k k", ":1"), ("DEL k", ":1")]);
         assert_eq!(eval(&mut rig, "return redis.call('EXISTS', KEYS[1])", &["1", "k"]), ":0\r\n");
     }
+}
+
+#[test]
+fn one_sketch_and_fields_of_bits_need_no_copy_and_keep_their_place_beside_scripts() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.feed(b"PFADD k a\r\nPFCOUNT k\r\nBITFIELD b INCRBY u2 1 3 OVERFLOW FAIL INCRBY u2 1 1\r\n");
+    rig.feed(b"BITFIELD b GET u8 0\r\nPFCOUNT b\r\n");
+    let reads: Vec<_> = rig.requests.requests().iter().map(|request| request.is_read).collect();
+    assert_eq!(reads, [false, true, false, true, true], "all are under way at once");
+    let no_sketch = crate::commands::errors::NO_SKETCH;
+    let replies = format!(":1\r\n:1\r\n*2\r\n:3\r\n$-1\r\n*1\r\n:96\r\n-{no_sketch}\r\n");
+    assert_eq!(String::from_utf8_lossy(&rig.exchange(b"")), replies);
+    let merged = rig.exchange(b"PFADD {k}2 b\r\nPFMERGE k {k}2\r\nPFCOUNT k\r\n");
+    assert_eq!(merged, b":1\r\n+OK\r\n:2\r\n");
 }

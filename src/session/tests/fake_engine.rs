@@ -10,7 +10,7 @@ use shards::ids::{Eviction, Millis, ShardId, Version};
 use shards::reply::{Reply, Status, Token};
 use shards::request::RequestBatch;
 use shards::store::{Answer, Outcome};
-use shards::string_question::{StringAnswer, StringQuestion};
+use shards::strings::{Alteration, Question, StringAnswer};
 use shards::transaction::Answers;
 
 /// A seeded generator that shuffles (SplitMix64).
@@ -42,13 +42,6 @@ struct Entry {
     flags: u32,
     version: Version,
     deadline: Option<Millis>,
-}
-
-fn overwritten(old: Option<&Entry>, offset: usize, part: &[u8]) -> Vec<u8> {
-    let mut value = old.map(|old| old.value.clone()).unwrap_or_default();
-    value.resize(value.len().max(offset + part.len()), 0);
-    value[offset..][..part.len()].copy_from_slice(part);
-    value
 }
 
 /// A value that comes in parts.
@@ -196,10 +189,6 @@ impl FakeEngine {
                 store(longer, kept);
                 (Reply { number, ..bare(Status::Ok) }, None)
             }
-            (Operation::Overwrite { offset, value }, old) => {
-                store(overwritten(old.as_ref(), offset as usize, value), deadline(Expiry::Keep));
-                (bare(Status::Ok), None)
-            }
             (Operation::Increment { delta }, old) => {
                 let text = old.as_ref().map_or(&b"0"[..], |old| &old.value);
                 let Some(number) = proto::resp::parse_integer(text) else {
@@ -306,6 +295,28 @@ impl FakeEngine {
                 )
             }
         }
+    }
+
+    fn alter(
+        &mut self,
+        token: Token,
+        shard: ShardId,
+        alteration: &[u8],
+        key: &[u8],
+    ) -> (Reply, Option<Vec<u8>>) {
+        let old = self.entries.get(key);
+        let (value, deadline) = (old.map(|old| &old.value[..]), old.and_then(|old| old.deadline));
+        let alteration = Alteration::decode(alteration).expect("an alteration");
+        let altered = match alteration.carry_out(value, usize::MAX) {
+            Ok(altered) => altered,
+            Err(status) => return (Reply::bare(token, status), None),
+        };
+        if !altered.patch.is_empty() {
+            let (value, version) =
+                (altered.patch.applied_to(value.unwrap_or_default()), Version(self.last_version));
+            self.entries.insert(key.to_vec(), Entry { shard, value, flags: 0, version, deadline });
+        }
+        (Reply { number: altered.number, ..Reply::bare(token, Status::Ok) }, Some(altered.answer))
     }
 
     fn change(
@@ -458,14 +469,16 @@ impl FakeEngine {
             Operation::Examine { question, .. } => {
                 let value = self.entries.get(command.key).map(|entry| &entry.value[..]);
                 let reply = Reply::bare(token, Status::Ok);
-                let question = StringQuestion::decode(question).expect("a question");
-                match question.answer(value) {
-                    StringAnswer::Bytes(bytes) => (reply, Some(bytes.to_vec())),
-                    StringAnswer::Number(number) => {
+                let question = Question::decode(question).expect("a question");
+                match question.answer(value, &mut Vec::new()) {
+                    Err(status) => bare(status),
+                    Ok(StringAnswer::Bytes(bytes)) => (reply, Some(bytes.to_vec())),
+                    Ok(StringAnswer::Number(number)) => {
                         (Reply { number: number as u64, ..reply }, None)
                     }
                 }
             }
+            Operation::Alter { alteration } => self.alter(token, shard, alteration, command.key),
             Operation::Change { call } => self.change(token, shard, call, command.key),
             _ => return None,
         })

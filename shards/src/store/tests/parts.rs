@@ -6,7 +6,9 @@ use crate::command::{End, Expiry, Operation, SetCondition};
 use crate::ids::Version;
 use crate::reply::Status;
 use crate::store::SnapshotProgress;
-use crate::string_question::{Sought, StringQuestion};
+use crate::strings::fields::{Field, Overflow, Step, Steps};
+use crate::strings::sketch::Rows;
+use crate::strings::{Alteration, PartQuestion, Sought};
 
 fn set(value: &[u8]) -> Operation<'_> {
     let (condition, expiry) = (SetCondition::Always, Expiry::Never);
@@ -27,7 +29,18 @@ fn a_part_of_a_value_of_any_length_changes_as_if_the_whole_had_been_written() {
             let patch = vec![step as u8; random.below(6_000) as usize + 1];
             let offset = random.below(behind);
             let end = offset as usize + patch.len();
-            let operation = match random.below(4) {
+            let (mut steps, mut alteration) = (Vec::new(), Vec::new());
+            let operation = match random.below(5) {
+                2 => {
+                    for place in [offset, random.below(behind), random.below(behind)] {
+                        value.resize(value.len().max(place as usize + 2), 0);
+                        value[place as usize..][..2].copy_from_slice(&[1, 2]);
+                        let field = Field::new(false, 16, place as u32 * 8).expect("a field");
+                        Step::Set(field, 0x102, Overflow::Fail).encode(&mut steps);
+                    }
+                    Alteration::Fields(Steps::of(&steps).expect("steps")).encode(&mut alteration);
+                    Operation::Alter { alteration: &alteration }
+                }
                 0 => {
                     value.extend_from_slice(&patch);
                     let version = Version(0);
@@ -58,7 +71,7 @@ fn a_question_about_a_string_is_answered_without_the_rest_of_it() {
     let mut bench = bench(ROOM);
     bench.apply("key", set(&[&[0; 5_000][..], b"end"].concat()));
     let mut ask = |key, sought, range, is_in_bits| {
-        let question = StringQuestion { sought, range, is_in_bits }.encode();
+        let question = PartQuestion { sought, range, is_in_bits }.encode();
         let seen = bench.read(key, Operation::Examine { question: &question, peek: true });
         assert_eq!(seen.status, Status::Ok);
         (seen.number as i64, seen.value)
@@ -68,4 +81,20 @@ fn a_question_about_a_string_is_answered_without_the_rest_of_it() {
     assert_eq!(ask("key", Sought::FirstSet, [0, -1], false), (40_001, None));
     assert_eq!(ask("none", Sought::Bytes, [0, -1], false), (0, Some(vec![])));
     assert_eq!(ask("none", Sought::FirstSet, [0, -1], true), (-1, None));
+}
+
+#[test]
+fn an_element_that_a_sketch_has_seen_changes_nothing_and_is_a_use_of_it() {
+    let (mut room, mut alteration) = (Vec::new(), Vec::new());
+    let rows = Rows::of_elements([&b"element"[..]].into_iter(), &mut room);
+    Alteration::Sketch(rows).encode(&mut alteration);
+    let add = Operation::Alter { alteration: &alteration };
+    let mut bench = bench(ROOM);
+    let first = bench.apply("sketch", add);
+    bench.apply("other", set(b"value"));
+    assert_eq!(bench.apply("other", add).status, Status::NotANumber);
+    let before: Vec<String> = bench.order().into_iter().rev().map(String::from).collect();
+    let again = bench.apply("sketch", add);
+    assert_eq!((first.number, again.number, again.version), (1, 0, first.version));
+    assert_eq!(bench.order(), before);
 }

@@ -191,6 +191,7 @@ fn outcome(operation: &Operation<'_>, old: Option<&Entry>, next: u64) -> Result<
         | Operation::IncrementFloat { .. }
         | Operation::Overwrite { .. }
         | Operation::SetBit { .. }
+        | Operation::Alter { .. }
         | Operation::Stage { .. }
         | Operation::GetPart { .. }
         | Operation::Publish { .. }

@@ -1,13 +1,14 @@
 //! Questions about a part of a string, and about its bits: what GETRANGE, GETBIT, BITCOUNT and
 //! BITPOS of Redis ask.
 //!
-//! The shard answers them, so that nothing but the answer travels and waits for the client, however
-//! long the string is. Places may be counted from the end, and ranges may reach beyond it, as in
-//! Redis. The bits of a byte are counted from the highest.
+//! Places may be counted from the end, and ranges may reach beyond it, as in Redis. The bits of a
+//! byte are counted from the highest.
 
-/// What is asked of a string.
+use super::StringAnswer;
+
+/// What is asked of a part of a string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StringQuestion {
+pub struct PartQuestion {
     /// What is wanted.
     pub sought: Sought,
     /// The first and the last byte, or bit; negative: counted from the end.
@@ -16,7 +17,8 @@ pub struct StringQuestion {
     pub is_in_bits: bool,
 }
 
-/// What a question can be about. The codes are persistent.
+/// What a question can be about. The codes are persistent, and other [kinds of
+/// questions](super::Question) go on behind them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Sought {
@@ -46,19 +48,10 @@ impl Sought {
     ];
 }
 
-/// What a question comes to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StringAnswer<'v> {
-    /// Bytes of the string.
-    Bytes(&'v [u8]),
-    /// A number.
-    Number(i64),
-}
-
 /// Bytes of an encoded question.
 const ENCODED_BYTES: usize = 18;
 
-impl StringQuestion {
+impl PartQuestion {
     /// As a command carries it.
     pub fn encode(self) -> [u8; ENCODED_BYTES] {
         let mut encoded = [0; ENCODED_BYTES];
@@ -70,16 +63,16 @@ impl StringQuestion {
     }
 
     /// The question that was encoded; `None` if the bytes are none.
-    pub fn decode(encoded: &[u8]) -> Option<Self> {
+    pub(super) fn decode(encoded: &[u8]) -> Option<Self> {
         let encoded: &[u8; ENCODED_BYTES] = encoded.try_into().ok()?;
         let sought = Sought::ALL.get(usize::from(encoded[0])).copied()?;
         let place = |at: usize| encoded[at..].first_chunk().map(|word| i64::from_le_bytes(*word));
         let range = [place(2)?, place(10)?];
-        (encoded[1] <= 1).then_some(StringQuestion { sought, range, is_in_bits: encoded[1] == 1 })
+        (encoded[1] <= 1).then_some(PartQuestion { sought, range, is_in_bits: encoded[1] == 1 })
     }
 
     /// How many bytes of a string that has up to `length` it looks at, or answers with, at most.
-    pub fn bytes_max(self, length: usize) -> usize {
+    pub(super) fn bytes_max(self, length: usize) -> usize {
         let [start, end] = self.range;
         let places = match self.sought {
             Sought::Bit => 1,
@@ -92,7 +85,7 @@ impl StringQuestion {
     }
 
     /// Answers it about a string, or about an absent one.
-    pub fn answer(self, value: Option<&[u8]>) -> StringAnswer<'_> {
+    pub(super) fn answer(self, value: Option<&[u8]>) -> StringAnswer<'_> {
         let is_about_unset = matches!(self.sought, Sought::FirstUnset | Sought::FirstUnsetWithin);
         let Some(value) = value else {
             return match self.sought {
@@ -179,9 +172,8 @@ mod tests {
 
     #[test]
     fn how_much_a_question_looks_at_is_bounded_by_its_range() {
-        let bytes_max = |sought, range, is_in_bits| {
-            StringQuestion { sought, range, is_in_bits }.bytes_max(1_000)
-        };
+        let bytes_max =
+            |sought, range, is_in_bits| PartQuestion { sought, range, is_in_bits }.bytes_max(1_000);
         assert_eq!(bytes_max(Sought::Bit, [i64::MAX; 2], true), 1);
         assert_eq!(bytes_max(Sought::Bytes, [5, 14], false), 10);
         assert_eq!(bytes_max(Sought::Bytes, [-10, -1], false), 10);
