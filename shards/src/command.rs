@@ -477,13 +477,19 @@ impl<'a> Command<'a> {
         out.extend_from_slice(self.value());
     }
 
-    /// Appends the encoding without the value, which is the end of it.
-    pub fn encode_head(&self, out: &mut Vec<u8>) {
+    /// Those of key and value, where the header has them.
+    #[inline(always)]
+    fn lengths(&self) -> u64 {
         let value = self.value();
         assert!(self.key.len() <= KEY_BYTES_MAX, "a key of {} bytes", self.key.len());
         assert!(value.len() <= VALUE_BYTES_MAX, "a value of {} bytes", value.len());
+        (self.key.len() as u64) << 16 | (value.len() as u64) << 32
+    }
+
+    /// Appends the encoding without the value, which is the end of it.
+    pub fn encode_head(&self, out: &mut Vec<u8>) {
+        let lengths = self.lengths();
         let mut header = |code: u8, modifiers: u8| {
-            let lengths = (self.key.len() as u64) << 16 | (value.len() as u64) << 32;
             let header = u64::from(code) | u64::from(modifiers) << 8 | lengths;
             out.extend_from_slice(&header.to_le_bytes());
         };

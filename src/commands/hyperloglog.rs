@@ -1,7 +1,7 @@
 //! PFADD, PFCOUNT and PFMERGE, on [sketches](shards::strings::sketch).
 //!
-//! The shard adds to a sketch and answers about it; elements are hashed here, once for all replicas.
-//! What is about several runs on a copy of their keys, as [scripts](super::scripts) do.
+//! The shard adds to a sketch and answers about it; elements are hashed here, once for all
+//! replicas. What is about several runs on a copy of their keys, as [scripts](super::scripts) do.
 
 use proto::resp::encode;
 use proto::resp::request::Arguments;

@@ -1,4 +1,5 @@
-//! What a core tells of its replicas: to operators, to scripts, and to the checkers of the simulator.
+//! What a core tells of its replicas: to operators, to scripts, and to the checkers of the
+//! simulator.
 
 use super::Core;
 use super::homes::Member;

@@ -104,7 +104,8 @@ pub enum Alteration<'a> {
     /// [element](crate::collections::Elements) for each step: eight bytes, or absent where it
     /// failed.
     Fields(Steps<'a>),
-    /// The sketch gets these rows. Number: 1 if it has changed or begun. `NotANumber` if it is none.
+    /// The sketch gets these rows. Number: 1 if it has changed or begun. `NotANumber` if it is no
+    /// sketch.
     Sketch(Rows<'a>),
 }
 

@@ -11,7 +11,7 @@
 //! | begins with | then has |
 //! |--|--|
 //! | `HYLLs` | register (2) and row (1) of those in use, in any order, while they are few |
-//! | `HYLLc` | for each length of rows how many registers keep it (2), and a byte for each register |
+//! | `HYLLc` | for each length of rows the registers with it (2), and a byte for each register |
 //! | `HYLLd` | a byte for each register. Only read: it becomes the former when it changes |
 //!
 //! So neither an element nor the estimate passes by all registers. Who writes such a string himself

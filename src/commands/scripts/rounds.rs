@@ -377,7 +377,7 @@ impl Line {
         }
     }
 
-    /// Tries the next remedy, if images are missing. Returns whether the round has to wait for that.
+    /// Tries the next remedy, if images are missing. Returns whether the round has to wait.
     fn seek_images(
         &mut self,
         shard: ShardId,

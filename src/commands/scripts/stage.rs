@@ -614,8 +614,8 @@ fn settings(context: &SessionContext<'_>) -> StoreSettings {
 
 fn copy(found: &[Found], spare: Option<Store>, context: &SessionContext<'_>) -> Store {
     let mut store = spare.unwrap_or_else(|| Store::new(settings(context)));
-    // Deadlines are in the shard's time, which may differ from this node's. At the earliest of these
-    // times no key that was found is due.
+    // Deadlines are in the shard's time, which may differ from this node's. At the earliest of
+    // these times no key that was found is due.
     let times = found.iter().filter_map(|found| {
         let reply = found.reply?;
         Some(Millis(reply.expires_at?.0.saturating_sub(reply.expires_in?.0)))

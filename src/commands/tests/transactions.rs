@@ -71,7 +71,8 @@ fn what_is_not_carried_out_is_not_asked_for() {
 fn what_cannot_be_queued_ends_the_transaction_without_effect() {
     let cross_slot = "-CROSSSLOT_Keys_in_request_don't_hash_to_the_same_slot";
     let not_allowed = "-ERR_Command_not_allowed_inside_a_transaction";
-    let too_large = "-ERR_a_transaction_has_up_to_1024_commands_and_4_MiB,_and_no_value_above_1_MiB,_and_searches_up_to_128_MiB_of_lists";
+    let too_large = "-ERR_a_transaction_has_up_to_1024_commands_and_4_MiB,_\
+                     and_no_value_above_1_MiB,_and_searches_up_to_128_MiB_of_lists";
     for (command, answer) in [
         ("GET", "-ERR_wrong_number_of_arguments_for_'get'_command"),
         ("NONSENSE", "-ERR_unknown_command_'NONSENSE',_with_args_beginning_with:_"),
