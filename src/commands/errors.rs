@@ -35,7 +35,12 @@ pub const READS_TOO_MUCH: &str = "ERR scripts, and commands on several keys, rea
      and up to 4 MiB of a collection at once";
 /// The same would look into a long collection that it cannot come by.
 pub const NO_IMAGE: &str = "ERR scripts, and commands on several keys, look into a collection \
-     that is longer than a value may be only on a node with a sound replica of its shard";
+     that is longer than a value may be only on a node with a replica of its shard";
+/// The same, where that may pass.
+pub const NO_IMAGE_YET: &str =
+    "TRYAGAIN the replica of this node is behind, and a collection is too long to be copied";
+/// The same would remove more than it has time for.
+pub const REMOVES_TOO_MUCH: &str = "ERR a script removes up to 131072 members of a range at once";
 /// The same would do more with a stream than it can.
 pub const STREAM_ON_COPY: &str = "ERR scripts can add entries to streams, and nothing else";
 /// A write of which only parts were carried out.

@@ -1,6 +1,6 @@
 //! Collections that are longer than any value, for clients of all kinds.
 
-use crate::cluster::{Cluster, Shape};
+use crate::cluster::{Cluster, START_DEADLINE, Shape};
 use crate::wire::{Resp, Value};
 
 /// Elements that come to more than a megabyte.
@@ -15,6 +15,11 @@ fn fill(client: &mut Resp, key: &str) {
             Value::Integer(_)
         ));
     }
+}
+
+/// Whether a script has done nothing, as on a busy machine where a replica is behind.
+fn is_to_be_repeated(answer: &Value) -> bool {
+    matches!(answer, Value::Error(text) if text.starts_with("TRYAGAIN"))
 }
 
 /// Carries commands out between MULTI and EXEC.
@@ -99,8 +104,9 @@ fn scripts_of_all_nodes_and_cores_take_each_element_of_a_long_list_once() {
         // The kernel spreads connections over the cores.
         let taken = (0..TAKEN).map(|_| {
             let mut client = Resp::connect(address).expect("a connection");
-            let answer = client.call(&[b"EVAL", take, b"1", key.as_bytes()]);
-            let answer = answer.expect("an answer");
+            let ask = |_| client.call(&[b"EVAL", take, b"1", key.as_bytes()]).expect("an answer");
+            let answer = (0..100).map(ask).find(|answer| !is_to_be_repeated(answer));
+            let answer = answer.expect("a turn");
             let [first, left] = [0, 1].map(|place| answer.array()[place].integer() as usize);
             assert_eq!(first + 1 + left, ELEMENTS);
             first
@@ -118,4 +124,32 @@ fn scripts_of_all_nodes_and_cores_take_each_element_of_a_long_list_once() {
         taken.sort_unstable();
         assert_eq!(taken, (0..3 * TAKEN).collect::<Vec<_>>());
     }
+}
+
+#[test]
+fn a_node_without_a_replica_copies_a_collection_for_a_script_or_says_that_it_is_too_long() {
+    let cluster = Cluster::start(Shape { nodes: 4, ..Shape::default() });
+    cluster.wait_until_ready();
+    let mut client = cluster.resp(1, 7400);
+    fill(&mut client, "{k}long");
+    client.command("COPY {k}long {k}shorter");
+    client.command("LTRIM {k}shorter 0 999");
+    let mut refusals = 0;
+    for node in 1..=4 {
+        let length = |key: &[u8]| {
+            let words = [&b"EVAL"[..], b"return redis.call('LLEN', KEYS[1])", b"1", key];
+            cluster.resp(node, 7400).call(&words).expect("an answer")
+        };
+        assert_eq!(length(b"{k}shorter"), Value::Integer(1_000));
+        cluster.wait("the replica, if there is one", START_DEADLINE, || match length(b"{k}long") {
+            answer if is_to_be_repeated(&answer) => false,
+            Value::Error(text) => {
+                assert!(text.ends_with("only on a node with a replica of its shard"), "{text}");
+                refusals += 1;
+                true
+            }
+            length => length == Value::Integer(ELEMENTS as i64),
+        });
+    }
+    assert_eq!(refusals, 1);
 }

@@ -62,12 +62,13 @@ impl Core {
     }
 
     /// The image of a key, as far as this core's replica of `shard` has applied its log; `None`
-    /// also if there is no replica, or it is damaged.
+    /// also if there is no replica, or it is damaged, or knows no leader: one that a recovery has
+    /// left out may hold writes that the shard has lost.
     pub fn image(&self, shard: ShardId, key: &[u8]) -> Option<Image> {
-        match &self.homes.get(usize::from(shard.0))?.as_ref()?.member {
-            Member::Replica(replica) if replica.shows_its_store() => replica.store().image(key),
-            _ => None,
-        }
+        let home = self.homes.get(usize::from(shard.0))?.as_ref()?;
+        let Member::Replica(replica) = &home.member else { return None };
+        let is_led = replica.leads() || replica.follows().is_some();
+        (is_led && replica.shows_its_store()).then(|| replica.store().image(key))?
     }
 
     /// The store of `shard`'s replica on this core: for checkers.

@@ -13,6 +13,7 @@ use shards::reply::{Reply, Status};
 use shards::store::Image;
 
 use super::stage::Found;
+use crate::session::context::SessionContext;
 
 /// What a round wants of its node's replica.
 #[derive(Debug)]
@@ -52,6 +53,12 @@ pub(super) enum Remedy {
 /// All of them, in their order.
 pub(super) const REMEDIES: [Remedy; 3] = [Remedy::Wish, Remedy::CatchUp, Remedy::Wish];
 
+/// Whether this node is one of those that have a replica of the shard.
+pub(super) fn has_replica(shard: ShardId, context: &SessionContext<'_>) -> bool {
+    let layout = context.cluster.layout();
+    layout.placement.rank(shard, layout.node).is_some()
+}
+
 impl Found {
     /// Whether the key has a long collection that has neither come nor been refused.
     pub(super) fn lacks_image(&self) -> bool {
@@ -64,11 +71,12 @@ impl Found {
 
     /// Takes an image, unless it is older than what was read. The reply describes it then.
     pub(super) fn take_image(&mut self, mut image: Image) {
-        let Some(reply) = self.reply.as_mut().filter(|reply| reply.version <= image.version) else {
-            return;
-        };
+        let Some(reply) = &mut self.reply else { return };
+        // Epochs wrap, so that versions of different ones have no order.
+        let is_current =
+            reply.version <= image.version && reply.version.epoch() == image.version.epoch();
         // Streams are not worked on: what they answer depends on the shard's time.
-        if image.kind == Kind::Stream {
+        if !is_current || image.kind == Kind::Stream {
             return;
         }
         if reply.version == image.version {

@@ -29,7 +29,7 @@ use shards::request::ReadFrom;
 use shards::store::Store;
 use shards::transaction::{TRANSACTION_COMMANDS_MAX, answers, together};
 
-use super::images::{Images, REMEDIES, Remedy, Wish};
+use super::images::{Images, REMEDIES, Remedy, Wish, has_replica};
 use super::stage::{Failure, Found, Mark, Stage, error_reply};
 use crate::commands::errors;
 use crate::commands::transactions::as_it_is;
@@ -350,9 +350,7 @@ impl Line {
         }
         let unknown = |key| Found { key, reply: None, value: None, image: None };
         self.found = keys.into_iter().map(unknown).collect();
-        let layout = context.cluster.layout();
-        let has_replica = layout.placement.rank(shard, layout.node).is_some();
-        self.remedies = if has_replica { &REMEDIES } else { &[] };
+        self.remedies = if has_replica(shard, context) { &REMEDIES } else { &[] };
         self.phase = Phase::Reading;
         self.ask(shard, self.start(), ReadFrom::Leader, context);
     }
@@ -427,6 +425,12 @@ impl Line {
             self.begin_anew(0);
             return true;
         }
+        // The script may not want to look into those.
+        if self.found.iter().any(Found::lacks_image) {
+            let lacking = self.found.iter_mut().filter(|found| found.lacks_image());
+            lacking.filter_map(|found| found.reply.as_mut()).for_each(|reply| reply.number = 0);
+            return self.read_on(shard, context);
+        }
         for found in &mut self.found {
             found.reply = Some(Reply::bare(Token::default(), Status::TooLarge));
         }
@@ -464,7 +468,7 @@ impl Line {
             return;
         }
         let mut stage = Stage::new(&found, rounds.spare.take().map(|store| *store), context);
-        let played = self.play(&mut stage, &mut rounds.lua, context);
+        let played = self.play(shard, &mut stage, &mut rounds.lua, context);
         let (effects, outcomes, spare) = stage.finish(context);
         rounds.spare = Some(Box::new(spare));
         // What was read of one key needs no confirmation: it was so at one time.
@@ -504,6 +508,7 @@ impl Line {
     /// line.
     fn play(
         &mut self,
+        shard: ShardId,
         stage: &mut Stage<'_>,
         lua: &mut Scripts,
         context: &mut SessionContext<'_>,
@@ -518,6 +523,10 @@ impl Line {
             let (reply, calls) = match stage.play(lua, job, context) {
                 Ok(reply) => (reply, std::mem::take(&mut stage.calls)),
                 Err(Failure::Error(text)) => (error_reply(&text), Vec::new()),
+                Err(Failure::NoImage) if has_replica(shard, context) => {
+                    (error_reply(errors::NO_IMAGE_YET), Vec::new())
+                }
+                Err(Failure::NoImage) => (error_reply(errors::NO_IMAGE), Vec::new()),
                 Err(Failure::TooLarge) if place > 0 => break,
                 Err(Failure::TooLarge) => (error_reply(errors::TRANSACTION_TOO_LARGE), Vec::new()),
             };

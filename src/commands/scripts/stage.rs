@@ -30,6 +30,10 @@ use crate::session::context::SessionContext;
 /// What it counts for, in bytes read, that a collection is asked about a name.
 const NAME_BYTES: usize = 64;
 
+/// Members of a range that one command removes, at most. No script has time for more, and it could
+/// not be ended meanwhile.
+const REMOVED_MAX: u64 = 1 << 17;
+
 /// A key and what it holds.
 #[derive(Debug)]
 pub struct Found {
@@ -59,6 +63,8 @@ pub enum Failure {
     Error(String),
     /// With those before it, it writes more than one transaction can have.
     TooLarge,
+    /// It has looked into a collection that is not on the copy.
+    NoImage,
 }
 
 /// See the module's description.
@@ -72,6 +78,8 @@ pub struct Stage<'f> {
     pub outcomes: Vec<Status>,
     /// What they search; `None` once a command was to search more than the shard would.
     searches: Option<Searches>,
+    /// Whether the job under way has looked into a collection that is missing.
+    has_missed: bool,
     /// What the command under way has read of collections, in bytes.
     asked_bytes: usize,
     /// What the last script has published.
@@ -90,6 +98,7 @@ impl<'f> Stage<'f> {
             effects: Vec::new(),
             outcomes: Vec::new(),
             searches: Some(Searches::default()),
+            has_missed: false,
             asked_bytes: 0,
             calls: Vec::new(),
             published_bytes: 0,
@@ -114,7 +123,8 @@ impl<'f> Stage<'f> {
         context: &mut SessionContext<'_>,
     ) -> Result<Vec<u8>, Failure> {
         self.calls.clear();
-        match &job.program {
+        let before = self.mark();
+        let played = match &job.program {
             Program::Script { .. } | Program::Native(_) => self.play_one(scripts, job, context),
             Program::Transaction { expectations, .. } if !self.is_as_expected(expectations) => {
                 let mut reply = Vec::new();
@@ -122,17 +132,20 @@ impl<'f> Stage<'f> {
                 Ok(reply)
             }
             Program::Transaction { count, .. } => {
-                let before = self.mark();
                 // Scripts get the replies to their commands in RESP2, and apart from these.
                 let mut inner = std::mem::replace(&mut self.aside, Aside::detached(job.version));
                 let played = self.play_transaction(scripts, job, *count, &mut inner, context);
                 self.aside = inner;
-                if played.is_err() {
-                    self.restore(before, context);
-                }
                 played
             }
+        };
+        // Also if it has gone on: what it does must not depend on how far a replica is.
+        let played =
+            if std::mem::take(&mut self.has_missed) { Err(Failure::NoImage) } else { played };
+        if played.is_err() && self.outcomes.len() > before.outcomes {
+            self.restore(before, context);
         }
+        played
     }
 
     /// Carries out a script, or a command that runs like one.
@@ -179,6 +192,7 @@ impl<'f> Stage<'f> {
                 error_reply(match &failure {
                     Failure::Error(text) => text,
                     Failure::TooLarge => errors::TRANSACTION_TOO_LARGE,
+                    Failure::NoImage => errors::NO_IMAGE,
                 })
             });
             self.aside.finish_script(job.origin.1, &reply, context.buffers);
@@ -205,6 +219,12 @@ impl<'f> Stage<'f> {
     /// Whether a key has a value.
     pub fn has(&mut self, key: &[u8]) -> bool {
         self.flags(key).is_some()
+    }
+
+    fn check_present(&mut self, key: &[u8]) -> Result<(), &'static str> {
+        let is_missing = missing_kind(&mut self.store, key).is_some();
+        self.has_missed |= is_missing;
+        if is_missing { Err(errors::NO_IMAGE) } else { Ok(()) }
     }
 
     fn flags(&mut self, key: &[u8]) -> Option<u32> {
@@ -247,9 +267,7 @@ impl<'f> Stage<'f> {
         key: &[u8],
         call: &CollectionCall<'_>,
     ) -> Result<(i64, Vec<u8>), &'static str> {
-        if is_missing(&mut self.store, key) {
-            return Err(errors::NO_IMAGE);
-        }
+        self.check_present(key)?;
         let mut encoded = Vec::new();
         call.encode(&mut encoded);
         let command = Command { key, operation: Operation::Ask { call: &encoded, peek: true } };
@@ -280,9 +298,7 @@ impl<'f> Stage<'f> {
         key: &[u8],
         call: &CollectionCall<'_>,
     ) -> Result<(i64, Vec<u8>), &'static str> {
-        if is_missing(&mut self.store, key) {
-            return Err(errors::NO_IMAGE);
-        }
+        self.check_present(key)?;
         let mut encoded = Vec::new();
         call.encode(&mut encoded);
         if encoded.len() > TRANSACTION_BYTES_MAX {
@@ -375,7 +391,7 @@ impl<'f> Stage<'f> {
                 std::mem::swap(&mut self.aside, inner);
                 let reply = reply.or_else(|failure| match failure {
                     Failure::Error(text) => Ok(error_reply(&text)),
-                    Failure::TooLarge => Err(failure),
+                    Failure::TooLarge | Failure::NoImage => Err(failure),
                 })?;
                 self.aside.finish_script(script.origin.1, &reply, context.buffers);
                 self.aside.take_replies(context.buffers, &mut replies);
@@ -468,10 +484,10 @@ impl<'f> Stage<'f> {
             *aside = Aside::detached(Resp::Resp2);
             return error_reply(errors::TRANSACTION_TOO_LARGE);
         }
-        let mut missing = None;
+        let mut refusal = None;
         aside.carry_out(context.buffers, |token, command, replies| {
             if let Some(text) = why_not_on_copy(store, command) {
-                missing = Some(text);
+                refusal = Some(text);
                 return replies.push(Reply::bare(token, Status::TooLarge), None);
             }
             if command.operation.is_read() {
@@ -505,7 +521,8 @@ impl<'f> Stage<'f> {
         }
         let mut reply = Vec::new();
         aside.take_replies(context.buffers, &mut reply);
-        missing.map_or(reply, error_reply)
+        self.has_missed |= refusal == Some(errors::NO_IMAGE);
+        refusal.map_or(reply, error_reply)
     }
 }
 
@@ -532,12 +549,8 @@ fn missing_kind(store: &mut Store, key: &[u8]) -> Option<Kind> {
     None
 }
 
-fn is_missing(store: &mut Store, key: &[u8]) -> bool {
-    missing_kind(store, key).is_some()
-}
-
-/// The text of an error, if a command does something with elements that are not on the copy. One
-/// that is for another kind is refused by the store.
+/// The text of an error, if a command does something with elements that are not on the copy, or
+/// with too many. One that is for another kind is refused by the store.
 fn why_not_on_copy(store: &mut Store, command: &Command<'_>) -> Option<&'static str> {
     match command.operation {
         Operation::Ask { call, .. } | Operation::Change { call } => {
@@ -545,9 +558,8 @@ fn why_not_on_copy(store: &mut Store, command: &Command<'_>) -> Option<&'static 
             match call.kind {
                 // Only what new entries have to follow is on the copy.
                 Kind::Stream => (call.action != Action::Append).then_some(errors::STREAM_ON_COPY),
-                kind => {
-                    (missing_kind(store, command.key) == Some(kind)).then_some(errors::NO_IMAGE)
-                }
+                kind if missing_kind(store, command.key) == Some(kind) => Some(errors::NO_IMAGE),
+                _ => removes_too_much(store, command.key, call).then_some(errors::REMOVES_TOO_MUCH),
             }
         }
         Operation::Transaction { commands: mut encoded } => {
@@ -561,6 +573,17 @@ fn why_not_on_copy(store: &mut Store, command: &Command<'_>) -> Option<&'static 
         }
         _ => None,
     }
+}
+
+fn removes_too_much(store: &mut Store, key: &[u8], call: CollectionCall<'_>) -> bool {
+    // Each member counts for more than a byte.
+    if call.action != Action::RemoveRange || store.bytes() <= REMOVED_MAX {
+        return false;
+    }
+    let (mut count, stamp) = (Vec::new(), store.stamp());
+    CollectionCall { action: Action::Count, ..call }.encode(&mut count);
+    let command = Command { key, operation: Operation::Ask { call: &count, peek: true } };
+    matches!(store.read(&command, stamp), ReadOutcome::Done(found) if found.number > REMOVED_MAX)
 }
 
 /// Notes a command for the shard to carry out. What it left to chance is named there: the shard has

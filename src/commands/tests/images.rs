@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use shards::collections::{Action, Call, Kind, push_element};
+use shards::collections::{Action, Call, Kind, push_element, push_scored};
 use shards::command::{Command, ExpireCondition, Expiry, Operation};
 use shards::ids::{Eviction, Index, Millis, Version};
 use shards::reply::{Replies, Token};
@@ -24,6 +24,7 @@ struct Follower {
     backlog: VecDeque<(Version, Vec<u8>)>,
     /// Whether it never does.
     is_stuck: bool,
+    epoch: u64,
     index: u64,
     /// Bytes of values that rounds and clients have read.
     read_bytes: usize,
@@ -48,6 +49,7 @@ impl Follower {
             replica: store(),
             backlog: VecDeque::new(),
             is_stuck: false,
+            epoch: Version::FORMED_EPOCH_MAX,
             index: 0,
             read_bytes: 0,
         }
@@ -55,7 +57,7 @@ impl Follower {
 
     fn write(&mut self, command: &Command<'_>, token: Token, replies: &mut Replies) {
         self.index += 1;
-        let (version, mut encoded) = (Version::new(1, Index(self.index), 0), Vec::new());
+        let (version, mut encoded) = (Version::new(self.epoch, Index(self.index), 0), Vec::new());
         command.encode(&mut encoded);
         self.backlog.push_back((version, encoded));
         self.leader.apply(version, command, Answer::Wanted).push_to(replies, token);
@@ -170,7 +172,7 @@ fn a_script_never_sees_what_a_replica_has_that_is_behind() {
         node.is_stuck = is_stuck;
         let reply = node.eval(COUNT, "k");
         match (members, is_stuck) {
-            (20_000, true) => assert!(reply.contains(errors::NO_IMAGE), "{reply}"),
+            (20_000, true) => assert_eq!(reply, format!("-{}", errors::NO_IMAGE_YET)),
             _ => assert_eq!(reply, format!(":{}", members + 1)),
         }
         assert_eq!(node.read_bytes > 0, members == 1_000, "only a copy is read");
@@ -233,10 +235,13 @@ fn a_script_that_would_search_more_than_its_shard_allows_has_done_nothing() {
     node.send(&["EVAL", &remove(11), "1", "k"]);
     node.command("LREM k 1 none");
     assert_eq!(node.command("EXEC"), reply);
-    // Of two that may search so much each, the second waits for the next round.
+    // Of two that may search so much each, the second waits for the next round, also where the
+    // copy is made anew between them.
     node.send(&["EVAL", &remove(11), "1", "k"]);
+    node.send(&["EVAL", "redis.call('LPOP', KEYS[1]) error()", "1", "k"]);
     node.send(&["EVAL", &remove(31).replace("i = 1,", "i = 21,"), "1", "k"]);
-    assert_eq!(node.reply(), "$-1 $-1");
+    let replies = node.reply();
+    assert!(replies.starts_with("$-1 -ERR") && replies.ends_with(" $-1"), "{replies}");
     assert_eq!(node.command("LLEN k"), ":99978");
 }
 
@@ -259,6 +264,8 @@ fn a_small_set_is_combined_with_one_that_is_too_large_to_be_read() {
     ] {
         assert_eq!(node.command(command), reply, "{command}");
     }
+    let often = format!("SINTERCARD 9 {{k}}small{}", " {k}large".repeat(8));
+    assert_eq!(node.command(&often), ":2", "no attempt is made to read it");
     // Where it is not much smaller, the other is asked all the same.
     node.fill("{k}some", Kind::Set, 45_000..55_000);
     assert_eq!(node.command("SINTERCARD 2 {k}large {k}some"), ":5000");
@@ -266,4 +273,42 @@ fn a_small_set_is_combined_with_one_that_is_too_large_to_be_read() {
     let often = |count| format!("SINTERCARD {count}{}", " {k}some".repeat(count));
     assert_eq!(node.command(&often(15)), ":10000");
     assert_eq!(node.command(&often(18)), format!("-{}", errors::READS_TOO_MUCH));
+}
+
+#[test]
+fn a_higher_version_of_an_earlier_epoch_is_not_taken_for_a_later_one() {
+    let mut node = Follower::new();
+    node.fill("k", Kind::Set, 0..1_000);
+    node.catch_up();
+    node.epoch = 1;
+    node.fill("k", Kind::Set, 1_000..1_001);
+    assert_eq!(node.eval(COUNT, "k"), ":1001");
+}
+
+#[test]
+fn without_images_a_script_can_remove_collections_and_does_nothing_if_it_looks_into_one() {
+    let mut node = Follower::new();
+    node.is_stuck = true;
+    let keys: Vec<_> = (0..17).map(|number| format!("{{k}}{number}")).collect();
+    keys.iter().for_each(|key| node.fill(key, Kind::List, 0..11_000));
+    let mut eval = |script| {
+        let mut words = vec!["EVAL", script, "17"];
+        words.extend(keys.iter().map(String::as_str));
+        node.send(&words);
+        node.reply()
+    };
+    let reply = eval("redis.call('DEL', KEYS[1]) redis.pcall('LLEN', KEYS[2])");
+    assert_eq!(reply, format!("-{}", errors::NO_IMAGE_YET));
+    assert_eq!(eval("return redis.call('DEL', unpack(KEYS))"), ":17");
+}
+
+#[test]
+fn a_script_does_not_begin_to_remove_a_range_that_it_has_no_time_for() {
+    let (mut node, mut call) = (Follower::new(), Vec::new());
+    Call::new(Kind::SortedSet, Action::Put).encode(&mut call);
+    (0..140_000_u32).for_each(|score| push_scored(&mut call, score.into(), &score.to_le_bytes()));
+    node.other("k", Operation::Change { call: &call });
+    let remove = |last| format!("return redis.call('ZREMRANGEBYSCORE', KEYS[1], 1, {last})");
+    assert!(node.eval(&remove(131_073), "k").contains(errors::REMOVES_TOO_MUCH));
+    assert_eq!(node.eval(&remove(131_072), "k"), ":131072");
 }
