@@ -311,8 +311,9 @@ pub enum Operation<'a> {
         return_value: bool,
     },
     /// Carry out several commands with none of others between them, or none of them; see
-    /// [`transaction`]. The key is empty. The value of the reply has their answers.
-    /// `ConditionFailed` if an `Expect` among them does not hold.
+    /// [`transaction`]. The key is empty, [`transaction::CLAIM`] or [`transaction::RELEASE`]. The
+    /// value of the reply has their answers. `ConditionFailed` if an `Expect` among them does not
+    /// hold.
     Transaction {
         /// The commands, encoded one behind the other.
         commands: &'a [u8],

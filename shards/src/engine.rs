@@ -512,6 +512,15 @@ impl Core {
             }
             ordinal += 1;
         }
+        // A long request, and all behind it, wait at their origin until this batch is known to have
+        // arrived. Its answers may wait for a release, which may be among those.
+        if from.node != self.own.node
+            && self.replica_mut(header.shard).is_some_and(|replica| replica.is_claimed())
+            && let Some(frame) = self.outbox.reply_frame(from, 0)
+        {
+            let header = RepliesHeader { shard: header.shard, batch: header.batch, view };
+            frame.reply(header, &ReplyItem::bare(router::RECEIPT, Status::Ok));
+        }
     }
 
     fn take_replies(

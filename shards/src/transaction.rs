@@ -6,6 +6,9 @@
 //! all that WATCH and scripts need: who has read something, and decided by it, has what he decided
 //! carried out if nothing has changed since.
 //!
+//! Where keys change faster than a trip takes, that would never come about. So a core can
+//! [claim](CLAIM) the shard before it reads.
+//!
 //! What it does not do: reach over several shards, which share neither a log nor a time.
 //!
 //! Invariants:
@@ -25,6 +28,21 @@ use crate::store::{Answer, Outcome};
 pub const TRANSACTION_COMMANDS_MAX: usize = Version::ORDINALS;
 /// Bytes of the encoded commands together, at most.
 pub const TRANSACTION_BYTES_MAX: usize = 4 << 20;
+
+/// The key of a transaction behind which the leader keeps all writes back, until the core that
+/// sent it sends a [`RELEASE`]. It does so for a short time at most, and may not do it at all. To a
+/// store the key of a transaction means nothing.
+pub const CLAIM: &[u8] = b"claim";
+/// The key of a transaction that ends the claim of its core. It overtakes what was kept back, also
+/// of its own connection.
+pub const RELEASE: &[u8] = b"release";
+
+/// The commands of a transaction that is sent for the sake of its key alone.
+pub fn without_effect() -> Vec<u8> {
+    let mut commands = Vec::new();
+    Command { key: b"", operation: Operation::Inspect { peek: true } }.encode(&mut commands);
+    commands
+}
 
 /// The operation that carries out these commands, encoded one behind the other; `None` if they are
 /// too many or too long, or no transaction may have them.

@@ -23,6 +23,7 @@
 
 mod apply;
 mod backlog;
+mod claims;
 mod comparison;
 mod following;
 mod gathering;
@@ -46,6 +47,7 @@ use raft::eraftpb::{HardState, Message, MessageType};
 use raft::{Config, RawNode, ReadOnlyOption, StateRole};
 
 use self::backlog::Backlog;
+use self::claims::Claims;
 use self::comparison::Comparison;
 use self::following::Asked;
 use self::gathering::{Gathered, Proposed};
@@ -63,6 +65,7 @@ use super::lease::Lease;
 use super::reads::{ReadBatch, Reads};
 use super::transfers::Arrived;
 use super::{Courier, Origin, Parcel, SplitMix};
+use crate::command::is_encoded_transaction;
 use crate::contract::{CoreConfig, Durability, Event, LeaderView, Now};
 use crate::defect::{self, Defect};
 use crate::entry::EntryBuilder;
@@ -128,6 +131,7 @@ pub struct Replica {
     lot: (Term, usize),
     gathered: VecDeque<Gathered>,
     gathered_bytes: usize,
+    claims: Claims,
     /// Bytes of writes that were announced in this turn and not gathered yet.
     announced_bytes: usize,
     /// Length of the last entry that was proposed: about what the next one will need.
@@ -318,6 +322,7 @@ impl Replica {
             lot: (Term(0), 0),
             gathered: VecDeque::new(),
             gathered_bytes: 0,
+            claims: Claims::new(config.request_deadline),
             announced_bytes: 0,
             last_entry_bytes: 0,
             spare_lists: SpareLists::default(),
@@ -403,10 +408,15 @@ impl Replica {
         if parcel.is_read {
             return self.submit_read(parcel);
         }
-        if self.gathered_bytes + parcel.command.len() > GATHERED_BYTES_MAX {
+        if self.gathered_bytes + parcel.command.len() > GATHERED_BYTES_MAX
+            && !self.claims.is_awaited(parcel.command, parcel.origin)
+        {
             return Err(Status::Overloaded);
         }
         self.gather(parcel);
+        if is_encoded_transaction(parcel.command) {
+            self.note_transaction();
+        }
         Ok(())
     }
 
@@ -420,10 +430,13 @@ impl Replica {
     ) -> Result<(), Status> {
         assert!(self.leads(), "a command for a replica that does not lead");
         self.operations += 1;
-        if self.gathered_bytes + entry.bytes_len() > GATHERED_BYTES_MAX {
+        if self.gathered_bytes + entry.bytes_len() > GATHERED_BYTES_MAX
+            && !self.claims.is_awaited(entry.encoded(), origin)
+        {
             return Err(Status::Overloaded);
         }
         self.gather_long(entry, origin, ordered, deadline);
+        self.note_transaction();
         Ok(())
     }
 
@@ -619,6 +632,7 @@ impl Replica {
         }
         self.lease.tick();
         self.backlog.tick();
+        self.claims.tick(now.monotonic, self.gathered.front());
         if defect::is(Defect::EvictionOnFollowersOwn) && !self.leads() {
             self.store.evict_to(self.store.bytes_max() / 10 * 9);
         }
@@ -752,7 +766,11 @@ impl Replica {
 
     /// Whether it would propose an entry: commands wait for one, or reads for its stamp.
     pub fn has_to_propose(&self) -> bool {
-        self.leads() && (self.wants_stamp() || !self.gathered.is_empty())
+        self.leads() && (self.wants_stamp() || self.has_commands_to_propose())
+    }
+
+    fn has_commands_to_propose(&self) -> bool {
+        !self.gathered.is_empty() && !self.claims.is_held()
     }
 
     fn wants_stamp(&self) -> bool {
@@ -761,12 +779,13 @@ impl Replica {
     }
 
     fn propose_gathered(&mut self, now: Now) {
-        if self.gathered.is_empty() && !self.wants_stamp() {
+        if !self.has_commands_to_propose() && !self.wants_stamp() {
             return;
         }
         let transferring = self.raw.raft.lead_transferee.is_some() || self.withholds();
         while !transferring && self.proposed_bytes < PROPOSED_BYTES_MAX {
-            let mut gathered = match self.gathered.pop_front() {
+            let next = if self.claims.is_held() { None } else { self.gathered.pop_front() };
+            let mut gathered = match next {
                 Some(gathered) => gathered,
                 None if self.wants_stamp() && self.raw.raft.commit_to_current_term() => {
                     Gathered::default()
@@ -774,6 +793,7 @@ impl Replica {
                 None => return,
             };
             self.gathered_bytes -= gathered.builder.bytes_len();
+            self.claims.note_proposed(&gathered);
             let touches = self.touches_to_propose();
             let data = gathered.builder.finish(Opening {
                 stamp: self.clock.running(now),
@@ -869,6 +889,7 @@ impl Replica {
             gathered.scatter(|parcel| courier.give_back(self.shard, view, parcel));
         }
         self.gathered_bytes = 0;
+        self.claims.clear();
     }
 
     /// Stops for good: what this replica holds cannot be trusted or understood.

@@ -103,6 +103,8 @@ impl Batch {
 /// Ticks for which requests wait for the answers of a leader that another one has replaced
 /// (250 ms). One that still runs says within one tick that it leads no more.
 const REPLACED_TICKS_MAX: u32 = 5;
+/// In place of an ordinal: the answer says nothing but that its batch has arrived.
+pub const RECEIPT: u32 = u32::MAX;
 /// Batches whose memory is kept for the next ones.
 const SPARES_MAX: usize = 64;
 /// A batch that has grown beyond this many bytes is not kept.
@@ -456,8 +458,10 @@ impl Router {
         status: Status,
     ) -> Option<Token> {
         let batch = self.batches.get_mut(&id).filter(|batch| batch.to == from)?;
-        let last_sent = &mut self.routes[usize::from(batch.shard.0)].last_sent;
-        last_sent.take_if(|(_, last)| *last <= id);
+        let route = &mut self.routes[usize::from(batch.shard.0)];
+        if route.last_sent.take_if(|(_, last)| *last <= id).is_some() && !route.parked.is_empty() {
+            self.stirred.push(batch.shard);
+        }
         let sent = batch
             .items
             .get_mut(ordinal as usize)

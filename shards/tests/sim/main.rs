@@ -9,6 +9,7 @@
 mod backlog;
 mod boot;
 mod checkers;
+mod claims;
 mod collections;
 #[cfg(feature = "defects")]
 mod damage;

@@ -129,6 +129,8 @@ pub struct Options {
     pub parts_share: u64,
     /// Share of requests that are sent as transactions, per mille.
     pub transaction_share: u64,
+    /// Share of those that claim their shard, per mille. Most others release it then.
+    pub claim_share: u64,
     /// Length from which entries are stubs to Raft.
     pub stub_bytes_min: usize,
     /// Length from which values are long, and their writes entries of their own.
@@ -223,6 +225,7 @@ impl Options {
             ]),
             parts_share: *Random::stream(seed, "share of parts").pick(&[0, 0, 100, 300]),
             transaction_share: *Random::stream(seed, "transactions").pick(&[0, 0, 100, 500]),
+            claim_share: *Random::stream(seed, "claims").pick(&[0, 50, 300]),
             // With the shortest, no follower is sent long values as fast as clients write them.
             stub_bytes_min: (*Random::stream(seed, "stubs").pick(&[20, 100, 16 << 10]))
                 .max(if is_bulky { 1_000 } else { 0 }),

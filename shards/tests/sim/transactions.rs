@@ -8,9 +8,20 @@ use history::register::{Condition, Input};
 use shards::command::{Command, Operation};
 use shards::ids::Version;
 use shards::reply::{Reply, Status};
-use shards::transaction::answers;
+use shards::transaction::{CLAIM, RELEASE, answers};
 
+use crate::random::Random;
 use crate::workload::{key_name, operation_of};
+
+/// The key of a transaction, where so many per mille claim their shard. A release may overtake, so
+/// only a client that `is_alone` with it sends one, whoever on its core has claimed.
+pub fn draw_key(random: &mut Random, claim_share: u64, is_alone: bool) -> &'static [u8] {
+    match random.chance(claim_share) {
+        true => CLAIM,
+        false if is_alone && claim_share > 0 => RELEASE,
+        false => b"",
+    }
+}
 
 /// The commands of the transaction that does what `input` asks of `key`.
 pub fn commands_for(key: u64, input: &Input) -> Vec<u8> {

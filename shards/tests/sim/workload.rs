@@ -111,6 +111,8 @@ pub struct Workload {
     pub parts: Random,
     /// Which requests are sent as transactions.
     transactions: Random,
+    /// Which of those are claims and releases.
+    claims: Random,
     next_value: u64,
     is_stopped: bool,
     /// Answers by status.
@@ -134,6 +136,7 @@ impl Workload {
             replica_reads: Random::stream(options.seed, "replica reads"),
             parts: Random::stream(options.seed, "parts"),
             transactions: Random::stream(options.seed, "transactions sent"),
+            claims: Random::stream(options.seed, "claims sent"),
             next_value: 0,
             is_stopped: false,
             answers: BTreeMap::new(),
@@ -528,8 +531,9 @@ impl World {
             (None, Some(commands)) => (Operation::Transaction { commands }, Asked::Transaction),
             (None, None) => (operation_of(&input), Asked::Whole),
         };
-        let Workload { clients, records, replica_reads, .. } = &mut self.workload;
+        let Workload { clients, records, replica_reads, claims, .. } = &mut self.workload;
         let client = &mut clients[place];
+        let is_alone = client.pending.is_empty();
         let is_read = operation.is_read();
         let read_from = match is_read && replica_reads.chance(self.options.replica_read_share) {
             true => ReadFrom::Replica,
@@ -544,10 +548,13 @@ impl World {
             .map(|other| other.record)
             .filter(|&other| records[other].key == key)
             .collect();
+        let name = match commands {
+            Some(_) => transactions::draw_key(claims, self.options.claim_share, is_alone).to_vec(),
+            None => key_name(key),
+        };
         let pending = Pending { record, shard, is_read, asked, called: now, frozen_at_call };
         let token = self.workload.add_pending(place, pending);
         let sequence = token.sequence;
-        let name = if commands.is_some() { Vec::new() } else { key_name(key) };
         batch.push_read(shard, token, ordered, read_from, &Command { key: &name, operation });
         let input = match input {
             Input::Set { value, condition, lives, return_old } => {

@@ -4,17 +4,19 @@ use bytes::Bytes;
 use raft::StateRole;
 use raft::eraftpb::{Entry, Message, MessageType};
 
-use super::Replica;
+use super::{GATHERED_BYTES_MAX, Replica};
 use crate::command::{Command, Operation};
 use crate::contract::{CoreConfig, Durability, Now};
 use crate::engine::outbox::Outbox;
 use crate::engine::transfers::Transfers;
 use crate::engine::work::Work;
 use crate::engine::{Courier, Origin, Parcel};
+use crate::entry::EntryBuilder;
 use crate::ids::{
     Address, CoreIndex, Formation, Millis, Nanos, NodeId, ReplicaId, ShardId, Version,
 };
-use crate::reply::{Replies, Token};
+use crate::reply::{Replies, Status, Token};
+use crate::transaction::{CLAIM, RELEASE, without_effect};
 use crate::wal::tests::config;
 
 fn id(node: u16) -> ReplicaId {
@@ -150,4 +152,28 @@ fn a_read_waits_for_its_own_write_when_that_of_another_client_has_expired() {
     let written = replica.proposed.back().expect("its write").index;
     assert!(replica.reads.next_runnable(replica.applied.0).is_none(), "not applied yet");
     assert!(replica.reads.next_runnable(written).is_some());
+}
+
+#[test]
+fn there_is_room_for_the_release_of_a_claim_however_much_waits_for_it() {
+    let operation = Operation::Transaction { commands: &without_effect() };
+    let (origin, deadline) = (Origin::Local(Token::default()), Nanos(u64::MAX));
+    for is_long in [false, true] {
+        let submit = |replica: &mut Replica, key| {
+            let entry = EntryBuilder::with_long(&Command { key, operation });
+            if is_long {
+                return replica.submit_long(entry, origin, false, deadline);
+            }
+            let command = entry.encoded();
+            replica.submit(&Parcel { origin, ordered: false, is_read: false, command, deadline })
+        };
+        let mut replica = member();
+        replica.raw.raft.become_candidate();
+        replica.raw.raft.become_leader();
+        assert_eq!(submit(&mut replica, CLAIM), Ok(()));
+        replica.propose_gathered(now());
+        replica.gathered_bytes = GATHERED_BYTES_MAX;
+        let outcomes = [CLAIM, RELEASE, RELEASE].map(|key| submit(&mut replica, key));
+        assert_eq!(outcomes, [Err(Status::Overloaded), Ok(()), Err(Status::Overloaded)]);
+    }
 }
