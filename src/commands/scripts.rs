@@ -4,9 +4,9 @@
 //! runs on a copy of them ([`stage`]), on which its commands come to what they would come to there;
 //! those that write are noted. They go to the shard as one [transaction](shards::transaction),
 //! behind the expectation that the keys are still as they were. If one has changed, all of it
-//! begins anew, until the request's time is over. So the log carries what a script did and never
-//! the script, and no replica has to run Lua alike. Scripts on keys of one shard do this together
-//! ([`rounds`]).
+//! begins anew, and from the third time on the leader keeps other writes back for it. So the log
+//! carries what a script did and never the script, and no replica has to run Lua alike. Scripts on
+//! keys of one shard do this together ([`rounds`]).
 //!
 //! A connection may have many scripts under way, but not together with other requests: a script
 //! sees what was asked before it, and is seen by what is asked behind it.

@@ -107,6 +107,41 @@ fn a_watched_key_holds_off_transactions_with_scripts_of_clients_beside_each_othe
 }
 
 #[test]
+fn scripts_and_intersections_get_through_on_keys_that_are_written_without_a_pause() {
+    const SLOWLY_ADD_TWO: &[u8] = b"local n = redis.call('GET', KEYS[1]) \
+        for i = 1, 300000 do end redis.call('INCR', KEYS[1]) \
+        return redis.call('INCR', KEYS[1]) - n";
+    let cluster = Cluster::start(Shape::default());
+    let is_over = Arc::new(AtomicBool::new(false));
+    let written = Arc::new(AtomicU32::new(0));
+    let shared = (is_over.clone(), written.clone());
+    let working = clients(&cluster, move |_, node| {
+        let (is_over, written) = &shared;
+        let mut connection = Resp::connect(node).expect("a connection");
+        let writes = b"INCR {k}n\r\nSADD {k}a x y\r\nSREM {k}a y\r\nSADD {k}b x\r\n";
+        while !is_over.load(Ordering::Relaxed) {
+            connection.send(writes).expect("sent");
+            let replies = [(); 4].map(|()| connection.receive().expect("a reply").integer());
+            written.fetch_max(replies[0] as u32, Ordering::Relaxed);
+        }
+    });
+    cluster.wait("the writers have begun", DEADLINE, || written.load(Ordering::Relaxed) > 100);
+    for node in 1..=cluster.shape.nodes {
+        let mut connection = cluster.resp(node, 7400);
+        for _ in 0..10 {
+            let added = connection.call(&[b"EVAL", SLOWLY_ADD_TWO, b"1", b"{k}n"]);
+            assert_eq!(added.expect("an answer"), Value::Integer(2), "on node {node}");
+            let common = connection.command("SINTER {k}a {k}b");
+            assert_eq!(common.array(), [Value::Bulk(b"x".into())], "on node {node}");
+        }
+    }
+    is_over.store(true, Ordering::Relaxed);
+    for client in working {
+        client.join().expect("a client that was served");
+    }
+}
+
+#[test]
 fn others_are_heard_while_a_core_has_scripts_to_run() {
     const SCRIPTS: usize = 100;
     const WORK: &[u8] = b"local sum = 0 for i = 1, 600000 do sum = sum + i end return KEYS[1]";

@@ -4,12 +4,15 @@
 //! their keys, runs one script after the other on the same copy of them, and sends what all of them
 //! wrote as one transaction, which expects the keys as they were read. If somebody has changed one
 //! meanwhile, the round begins anew. So a key that everybody wants costs two trips per round and
-//! not per script, and only cores get in each other's way, of which one gets on each time.
+//! not per script. Others may write it faster than that, though. So a line that has lost twice in
+//! a row [claims](CLAIM) the shard, which takes no trip of its own.
 //! Long collections are not read: the copy has [images](super::images) of them.
 //!
 //! Invariants:
 //! - A line has one round at a time. Its next step is taken when all that it has asked is answered,
-//!   so an answer is named by the shard and the number of the key.
+//!   so an answer is named by the shard and the number of the key. It does not wait for the answer
+//!   to a claim, or to a release that has nothing to write.
+//! - A round that has claimed releases, however it ends.
 //! - Scripts of a connection on one shard run in the order in which they came.
 //! - What waits is bounded. Beyond that scripts are refused as not done.
 
@@ -27,7 +30,9 @@ use shards::ids::{Nanos, ShardId};
 use shards::reply::{Class, Reply, Status, Token};
 use shards::request::ReadFrom;
 use shards::store::Store;
-use shards::transaction::{TRANSACTION_COMMANDS_MAX, answers, together};
+use shards::transaction::{
+    CLAIM, RELEASE, TRANSACTION_COMMANDS_MAX, answers, together, without_effect,
+};
 
 use super::images::{Images, REMEDIES, Remedy, Wish, has_replica};
 use super::stage::{Failure, Found, Mark, Stage, error_reply};
@@ -49,6 +54,12 @@ const ROUND_SCRIPTS_MAX: usize = 256;
 const ROUND_KEYS_MAX: usize = TRANSACTION_COMMANDS_MAX / 2;
 /// Bytes that the values of a round may have together.
 pub(super) const FOUND_BYTES_MAX: usize = VALUE_BYTES_MAX;
+
+/// Rounds lost in a row after which the next one claims its shard. One may be lost by chance, and
+/// is not worth that everybody else waits.
+const LOSSES_BEFORE_CLAIM: u32 = 2;
+/// In place of the number of a key: nobody waits for the answer.
+const UNHEEDED: u32 = u32::MAX;
 
 /// Carries out a request on a copy of its keys, and appends the reply in the protocol given. What
 /// it did is undone if it returns the text of an error.
@@ -170,6 +181,10 @@ struct Line {
     remedies: &'static [Remedy],
     /// Whether the next round is to have one script, since several had too much.
     is_narrow: bool,
+    /// Rounds in a row whose keys were changed by others.
+    losses: u32,
+    /// Whether the round has claimed the shard, and not released it.
+    has_claim: bool,
 }
 
 /// All scripts of a core, with the Lua that runs them.
@@ -223,7 +238,8 @@ impl Rounds {
     #[cold]
     pub fn take(&mut self, reply: &Reply, value: Option<&[u8]>) {
         let shard = ShardId(reply.token.sequence as u16);
-        let Some(line) = self.lines.get_mut(&shard) else { return };
+        let line = self.lines.get_mut(&shard).filter(|_| reply.token.part != UNHEEDED);
+        let Some(line) = line else { return };
         match std::mem::take(&mut line.phase) {
             phase @ (Phase::Idle | Phase::Wishing) => line.phase = phase,
             Phase::Reading => {
@@ -240,8 +256,10 @@ impl Rounds {
             Phase::Committing { played, outcomes } => {
                 self.due.push(shard);
                 if reply.status == Status::ConditionFailed {
+                    line.losses += 1;
                     return line.begin_anew(0);
                 }
+                line.losses = 0;
                 let jobs = std::mem::take(&mut line.jobs);
                 let answers = answers(value.unwrap_or_default(), Token::default());
                 let statuses: Vec<_> = answers.map(|(answer, _)| answer.status).collect();
@@ -320,6 +338,9 @@ impl Line {
         {
             self.run(shard, rounds, context);
         }
+        if matches!(self.phase, Phase::Idle) && std::mem::take(&mut self.has_claim) {
+            signal(shard, RELEASE, context);
+        }
         if matches!(self.phase, Phase::Idle) && !self.waiting.is_empty() {
             rounds.due.push(shard);
         }
@@ -352,7 +373,13 @@ impl Line {
         self.found = keys.into_iter().map(unknown).collect();
         self.remedies = if has_replica(shard, context) { &REMEDIES } else { &[] };
         self.phase = Phase::Reading;
-        self.ask(shard, self.start(), ReadFrom::Leader, context);
+        self.has_claim = self.losses >= LOSSES_BEFORE_CLAIM;
+        if self.has_claim {
+            signal(shard, CLAIM, context);
+        }
+        // So they see all that was written before the claim.
+        let ordered = self.has_claim;
+        self.ask(shard, self.start(), ReadFrom::Leader, ordered, context);
     }
 
     /// Reads as much of a key as there is room for if all are long.
@@ -367,11 +394,12 @@ impl Line {
         shard: ShardId,
         operation: Operation<'_>,
         read_from: ReadFrom,
+        ordered: bool,
         context: &mut SessionContext<'_>,
     ) {
         for (part, found) in (0..).zip(&self.found).filter(|(_, found)| found.reply.is_none()) {
             let command = Command { key: &found.key, operation };
-            context.requests.push_read(shard, token(shard, part), false, read_from, &command);
+            context.requests.push_read(shard, token(shard, part), ordered, read_from, &command);
         }
     }
 
@@ -395,7 +423,7 @@ impl Line {
             }
             Remedy::CatchUp => {
                 lacking.for_each(|found| found.reply = None);
-                self.ask(shard, self.start(), ReadFrom::Replica, context);
+                self.ask(shard, self.start(), ReadFrom::Replica, false, context);
             }
         }
         true
@@ -417,7 +445,7 @@ impl Line {
             for found in self.found.iter_mut().filter(|found| is_start(found)) {
                 found.reply = None;
             }
-            self.ask(shard, Operation::Get { peek: true }, ReadFrom::Leader, context);
+            self.ask(shard, Operation::Get { peek: true }, ReadFrom::Leader, false, context);
             return true;
         }
         if self.jobs.len() > 1 {
@@ -473,6 +501,7 @@ impl Line {
         rounds.spare = Some(Box::new(spare));
         // What was read of one key needs no confirmation: it was so at one time.
         if effects.is_empty() && self.jobs.iter().all(|job| job.keys.len() <= 1) {
+            self.losses = 0;
             for (job, mut played) in self.jobs.drain(..).zip(played) {
                 rounds.end(job, played.reply);
                 rounds.published.append(&mut played.calls);
@@ -488,7 +517,8 @@ impl Line {
         commands.extend_from_slice(&effects);
         match together(&commands) {
             Some(operation) => {
-                let command = Command { key: b"", operation };
+                let key = if std::mem::take(&mut self.has_claim) { RELEASE } else { b"" };
+                let command = Command { key, operation };
                 context.requests.push(shard, token(shard, 0), false, &command);
                 self.phase = Phase::Committing { played, outcomes };
             }
@@ -540,6 +570,12 @@ impl Line {
 /// What the engine's answers are named by: the shard, and the number of the key.
 fn token(shard: ShardId, part: u32) -> Token {
     Token { connection: ROUNDS, sequence: u32::from(shard.0), part }
+}
+
+/// Claims a shard or releases it, and does nothing else.
+fn signal(shard: ShardId, key: &[u8], context: &mut SessionContext<'_>) {
+    let operation = Operation::Transaction { commands: &without_effect() };
+    context.requests.push(shard, token(shard, UNHEEDED), false, &Command { key, operation });
 }
 
 /// Why a script whose round is committed has not done what it was told, if so, by what its commands

@@ -1,8 +1,9 @@
 //! Scripts: they see their keys at one time, and what they write happens at that time or not.
 
 use shards::command::{Command, Operation};
-use shards::reply::{Status, Token};
+use shards::reply::{Reply, Status, Token};
 use shards::request::RequestBatch;
+use shards::transaction::{CLAIM, RELEASE as RELEASE_OF_CLAIM};
 
 use super::dialogue;
 use crate::session::PortKind;
@@ -110,6 +111,83 @@ fn a_script_begins_anew_if_a_key_has_changed_before_it_is_done() {
     let refused =
         "-TRYAGAIN the script had no turn in time, or others changed its keys\r\n$3\r\n106\r\n";
     assert_eq!(String::from_utf8_lossy(&output), refused);
+}
+
+/// Lets the engine answer the next step of scripts. Returns the keys of what it was asked, with
+/// those of reads in brackets where they have to follow a write.
+fn step(rig: &mut Rig) -> String {
+    while rig.scripts.is_due() {
+        rig.advance_scripts();
+    }
+    let key = |request| {
+        let (key, _) = Command::key(rig.requests.command_bytes(request)).expect("a command");
+        match key {
+            CLAIM => "claim".to_owned(),
+            RELEASE_OF_CLAIM => "release".to_owned(),
+            b"" => "commit".to_owned(),
+            key if request.ordered => format!("[{}]", key.escape_ascii()),
+            key => key.escape_ascii().to_string(),
+        }
+    };
+    let keys: Vec<_> = rig.requests.requests().iter().map(key).collect();
+    rig.answer();
+    keys.join(" ")
+}
+
+/// Adds one to `k`, up to nine.
+const CAPPED: &[u8] = b"EVAL \"if redis.call('GET', 'k') == '9' then return 0 end \
+    return redis.call('INCR', 'k')\" 1 k\r\n";
+
+/// With such a script that has lost twice.
+fn after_two_losses() -> Rig {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.feed(CAPPED);
+    for _ in 0..2 {
+        assert_eq!(step(&mut rig), "k");
+        increment(&mut rig, "k");
+        assert_eq!(step(&mut rig), "commit");
+    }
+    rig
+}
+
+#[test]
+fn a_script_that_has_lost_twice_claims_its_shard_until_it_has_won() {
+    let mut rig = after_two_losses();
+    assert_eq!(step(&mut rig), "claim [k]");
+    // A claim promises nothing.
+    increment(&mut rig, "k");
+    assert_eq!([step(&mut rig), step(&mut rig)], ["release", "claim [k]"]);
+    rig.advance_scripts();
+    rig.feed(CAPPED);
+    let steps: [_; 3] = std::array::from_fn(|_| step(&mut rig));
+    assert_eq!(steps, ["release", "k", "commit"]);
+    assert_eq!(rig.exchange(b""), b":4\r\n:5\r\n");
+}
+
+#[test]
+fn a_round_that_writes_nothing_releases_its_claim_all_the_same() {
+    let mut rig = after_two_losses();
+    (2..9).for_each(|_| increment(&mut rig, "k"));
+    assert_eq!(step(&mut rig), "claim [k]");
+    rig.feed(CAPPED);
+    assert_eq!(step(&mut rig), "release k");
+    assert_eq!(rig.exchange(b""), b":0\r\n:0\r\n");
+
+    let mut rig = after_two_losses();
+    rig.fail_with(Some(Status::Overloaded));
+    assert_eq!([step(&mut rig), step(&mut rig)], ["claim [k]", "release"]);
+    assert!(rig.exchange(b"").starts_with(b"-TRYAGAIN"));
+}
+
+#[test]
+fn a_late_answer_to_a_claim_is_not_taken_for_that_to_the_release() {
+    let mut rig = after_two_losses();
+    rig.advance_scripts();
+    let token = rig.requests.requests()[0].token;
+    rig.answer();
+    rig.advance_scripts();
+    rig.reply(Reply::bare(token, Status::DeadlinePassed), None);
+    assert_eq!(rig.exchange(b""), b":3\r\n");
 }
 
 #[test]
