@@ -72,6 +72,10 @@ pub enum Defect {
     StageWithAGap,
     /// A leader whose log cannot be written goes on sending heartbeats.
     HeartbeatsWhilePoisoned,
+    /// A read that rides on an entry runs before earlier ones that wait for a round.
+    RidersOvertakeReads,
+    /// A read that has found its key due waits for its stamp, whatever is written before that.
+    DueReadsOvertaken,
 }
 
 /// Whether the defect is active on this thread.

@@ -38,7 +38,7 @@ pub struct Request {
     /// Whether it only reads.
     pub is_read: bool,
     /// Whether the same connection has an unanswered request to this shard that this one must not
-    /// overtake: a write, for a read; a read, for a write.
+    /// overtake, and could: for a write, a read; for a read, a write or a read that is ordered.
     pub ordered: bool,
     /// Who may answer it, if it is a read.
     pub read_from: ReadFrom,

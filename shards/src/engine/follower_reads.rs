@@ -12,11 +12,11 @@
 //!
 //! A follower has no say in time: whether a key has expired is decided by the applied stamp alone.
 //! The answer tells what time it is for the leader. A read that finds a key due by then, but not by
-//! the stamp, waits until an entry with such a stamp is applied, which the leader proposes anyway.
+//! the stamp, is tried again as entries are applied; the leader proposes one with such a stamp.
 //! So a replica shows a key absent only once an entry says so, and every later question is answered
 //! with an index that covers this entry: what one replica has shown absent, no other shows.
 //!
-//! Invariant: reads in here are not ordered with others of their connections. Those that are go to
+//! Invariant: reads in here are not ordered with writes of their connections. Those that are go to
 //! the leader, and are taken out of here when a write follows them.
 
 use std::collections::VecDeque;
@@ -51,8 +51,8 @@ enum Stage {
     Asked(u64),
     /// It runs when this point is applied.
     Confirmed(ReadPoint),
-    /// It runs when the applied stamp says it is this late.
-    Due(Millis),
+    /// Its keys were due at this time when this index was applied. It runs when more is.
+    Due(Millis, Index),
     /// The answer leaves it to the leader.
     Refused,
 }
@@ -62,6 +62,17 @@ struct Pending {
     stage: Stage,
     age_ticks: u32,
     batch: ReadBatch,
+}
+
+/// Reads that may run.
+#[derive(Debug)]
+pub struct Runnable {
+    /// The reads.
+    pub batch: ReadBatch,
+    /// The shard time as of which they run.
+    pub running: Millis,
+    applied: Index,
+    age_ticks: u32,
 }
 
 /// All reads of a replica that follows. See the module's description.
@@ -84,23 +95,24 @@ impl FollowerReads {
     pub fn push(&mut self, parcel: &Parcel<'_>) {
         match self.pending.back_mut() {
             Some(pending) if pending.stage == Stage::Gathering => pending.batch.push(parcel),
-            _ => self.add(Stage::Gathering, parcel),
+            _ => self.add(Stage::Gathering, 0, parcel),
         }
     }
 
-    /// Sets a read aside until the applied stamp is at `running`.
-    pub fn push_due(&mut self, parcel: &Parcel<'_>, running: Millis) {
-        let is_same = |pending: &&mut Pending| pending.stage == Stage::Due(running);
-        match self.pending.iter_mut().find(is_same) {
+    /// Sets a read of `tried` aside whose key is due, until more is applied. To wait for the stamp
+    /// would let later reads pass, if the key is written before that.
+    pub fn push_due(&mut self, parcel: &Parcel<'_>, tried: &Runnable) {
+        let stage = Stage::Due(tried.running, tried.applied);
+        match self.pending.iter_mut().find(|pending| pending.stage == stage) {
             Some(pending) => pending.batch.push(parcel),
-            None => self.add(Stage::Due(running), parcel),
+            None => self.add(stage, tried.age_ticks, parcel),
         }
     }
 
-    fn add(&mut self, stage: Stage, parcel: &Parcel<'_>) {
+    fn add(&mut self, stage: Stage, age_ticks: u32, parcel: &Parcel<'_>) {
         let mut batch = ReadBatch::default();
         batch.push(parcel);
-        self.pending.push_back(Pending { stage, age_ticks: 0, batch });
+        self.pending.push_back(Pending { stage, age_ticks, batch });
     }
 
     /// Bytes of the commands that wait.
@@ -178,23 +190,23 @@ impl FollowerReads {
         points.max_by_key(|point| point.index)
     }
 
-    /// The next batch that may run now that `applied` is applied, with this stamp, and as of which
-    /// shard time.
-    pub fn next_runnable(&mut self, applied: Index, stamp: Millis) -> Option<(ReadBatch, Millis)> {
+    /// The next batch that may run now that `applied` is applied, with this stamp.
+    pub fn next_runnable(&mut self, applied: Index, stamp: Millis) -> Option<Runnable> {
         let may_run = |pending: &Pending| match pending.stage {
             Stage::Confirmed(point) => {
                 point.index <= applied || defect::is(Defect::FollowerReadsAtOnce)
             }
-            Stage::Due(running) => running <= stamp,
+            Stage::Due(_, tried_at) => tried_at < applied,
             Stage::Gathering | Stage::Asked(_) | Stage::Refused => false,
         };
         let place = self.pending.iter().position(may_run)?;
         let pending = self.pending.remove(place)?;
         let running = match pending.stage {
             Stage::Confirmed(point) => point.running,
+            Stage::Due(running, _) => running.max(stamp),
             _ => stamp,
         };
-        Some((pending.batch, running))
+        Some(Runnable { batch: pending.batch, running, applied, age_ticks: pending.age_ticks })
     }
 
     /// Takes out what the leader has not confirmed yet: this replica follows nobody any more.
@@ -266,7 +278,8 @@ mod tests {
 
     fn runnable(reads: &mut FollowerReads, applied: u64, stamp: u64) -> Vec<Origin> {
         let mut origins = Vec::new();
-        while let Some((batch, _)) = reads.next_runnable(Index(applied), Millis(stamp)) {
+        while let Some(Runnable { batch, .. }) = reads.next_runnable(Index(applied), Millis(stamp))
+        {
             origins.extend(batch.iter().map(|parcel| parcel.origin));
         }
         origins
@@ -319,18 +332,20 @@ mod tests {
     }
 
     #[test]
-    fn a_key_due_by_the_leaders_time_is_read_once_the_stamp_is_as_late() {
+    fn a_key_due_by_the_leaders_time_is_read_again_when_more_is_applied() {
         let mut reads = FollowerReads::new(LIFE);
         reads.push(&parcel(1));
         let asked = reads.ask().expect("a question");
         reads.confirm(asked, point(5, 70));
-        let (batch, running) = reads.next_runnable(Index(5), Millis(60)).expect("it may run");
-        assert_eq!(running, Millis(70));
-        for parcel in batch.iter() {
-            reads.push_due(&parcel, running);
+        for applied in 5..5 + u64::from(PATIENCE_TICKS) {
+            assert!(reads.take_aged().is_empty());
+            let tried = reads.next_runnable(Index(applied), Millis(60)).expect("it may run");
+            assert_eq!(tried.running, Millis(70));
+            reads.push_due(&parcel(1), &tried);
+            assert_eq!(runnable(&mut reads, applied, 60), []);
+            reads.tick();
         }
-        assert_eq!(runnable(&mut reads, 9, 69), []);
-        assert_eq!(runnable(&mut reads, 9, 70), [parcel(1).origin]);
+        assert_eq!(reads.take_aged().len(), 1, "to be tried does not make it younger");
     }
 
     #[test]

@@ -5,6 +5,9 @@
 //! any other. So does a read behind an unanswered write of its connection, and, when a write
 //! follows, every read of the connection that is not answered yet: only the leader knows the order
 //! of both.
+//!
+//! What it does not promise: an order of two reads under way together, of which the replica answers
+//! one and has to leave the other to the leader.
 
 use super::frames::{Items, RepliesHeader, RequestsHeader};
 use super::reads::ReadBatch;

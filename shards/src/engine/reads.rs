@@ -8,7 +8,8 @@
 //! the retry after a few ticks and the deadline.
 //!
 //! A confirmed batch waits until its index is applied. A read that finds a key due by the running
-//! clock, but not by the applied stamp, waits for an entry with a newer stamp.
+//! clock, but not by the applied stamp, asks for an entry with a newer stamp. It is tried again
+//! whenever anything was applied: later reads of a key that is written meanwhile do not wait.
 //!
 //! Order within a connection: a write that must not overtake earlier reads *bars* them, by the
 //! index and term of its entry. Just before that entry is applied, whatever is still barred by it
@@ -18,7 +19,11 @@
 //! are they.
 //! A read behind a write that was already proposed waits for that write's index, besides its
 //! round: the write's commit alone says nothing about the time after it. Reads behind writes that
-//! are not proposed yet do not come here at all; they travel with the write's entry.
+//! are not proposed yet do not come here at all; they travel with the write's entry, which bars
+//! those that came before them.
+//!
+//! Invariant: of two reads of a key that wait for the same index, or the second for a greater one,
+//! the second sees no older state, and is not given back before the first.
 
 use std::collections::VecDeque;
 
@@ -150,6 +155,17 @@ struct Pending {
     batch: ReadBatch,
 }
 
+/// Confirmed reads that have found their keys due.
+#[derive(Debug)]
+pub struct Due {
+    /// The entry that was proposed with a newer stamp, if one was and is not applied yet.
+    pub stamped_by: Option<Index>,
+    /// If an entry bars them they need no other: they run as of its stamp.
+    pub barred_by: Option<(Index, Term)>,
+    /// The reads.
+    pub batch: ReadBatch,
+}
+
 /// A round under way.
 #[derive(Debug)]
 struct Round {
@@ -178,7 +194,10 @@ pub struct Reads {
     round: Option<Round>,
     attempts: u64,
     gathered_bytes: usize,
-    due: ReadBatch,
+    /// Oldest first.
+    due: Vec<Due>,
+    /// What was applied when they were tried.
+    due_at: Index,
     spares: Vec<ReadBatch>,
 }
 
@@ -191,7 +210,8 @@ impl Reads {
             round: None,
             attempts: first_attempt >> 1,
             gathered_bytes: 0,
-            due: ReadBatch::default(),
+            due: Vec::new(),
+            due_at: Index(0),
             spares: Vec::new(),
         }
     }
@@ -204,6 +224,8 @@ impl Reads {
             .iter_mut()
             .rev()
             .take_while(|pending| pending.stage == Stage::Gathering && pending.barred_by.is_none())
+            // What it has to follow may wait for an entry that has been applied since.
+            .take_while(|pending| !parcel.ordered || pending.not_before <= not_before)
             .find(|pending| pending.not_before == not_before);
         match open {
             Some(pending) => pending.batch.push(parcel),
@@ -218,7 +240,7 @@ impl Reads {
 
     /// Batches that wait for anything.
     pub fn len(&self) -> usize {
-        self.pending.len() + usize::from(!self.due.is_empty())
+        self.pending.len() + self.due.len()
     }
 
     /// Bytes that wait for the next round.
@@ -234,10 +256,16 @@ impl Reads {
             }
             pending.barred_by = Some((index, term));
         }
+        for due in &mut self.due {
+            due.barred_by.get_or_insert((index, term));
+        }
     }
 
     /// Takes out the next batch that is barred by the entry at `index` in `term`.
     pub fn take_barred(&mut self, index: Index, term: Term) -> Option<ReadBatch> {
+        if let Some(place) = self.due.iter().position(|due| due.barred_by == Some((index, term))) {
+            return Some(self.due.remove(place).batch);
+        }
         let is_barred = |pending: &Pending| pending.barred_by == Some((index, term));
         let place = self.pending.iter().position(is_barred)?;
         let pending = self.pending.remove(place)?;
@@ -257,16 +285,16 @@ impl Reads {
         self.round.is_some()
     }
 
-    /// Confirms everything gathered for `index` without a round, by a lease. Says how many reads
-    /// that were.
-    pub fn confirm_gathered(&mut self, index: Index) -> usize {
+    /// Confirms everything for `index` without a round, by a lease: what waits for a round as
+    /// well, which would be overtaken. Says how many reads that were.
+    pub fn confirm_all(&mut self, index: Index) -> usize {
         self.gathered_bytes = 0;
-        self.confirm_stage(Stage::Gathering, index)
+        self.confirm_if(index, |stage| matches!(stage, Stage::Gathering | Stage::Asked))
     }
 
-    fn confirm_stage(&mut self, stage: Stage, index: Index) -> usize {
+    fn confirm_if(&mut self, index: Index, is_wanted: impl Fn(Stage) -> bool) -> usize {
         let mut reads = 0;
-        for pending in self.pending.iter_mut().filter(|pending| pending.stage == stage) {
+        for pending in self.pending.iter_mut().filter(|pending| is_wanted(pending.stage)) {
             pending.stage = Stage::Confirmed(index.max(pending.not_before));
             reads += pending.batch.len();
         }
@@ -306,7 +334,7 @@ impl Reads {
     /// of the round will do: where messages take longer than a retry, the latest never returns.
     pub fn confirm(&mut self, attempt: u64, index: Index) -> Option<Confirmed> {
         let round = self.round.take_if(|round| (round.first..=round.latest).contains(&attempt))?;
-        let reads = self.confirm_stage(Stage::Asked, index);
+        let reads = self.confirm_if(index, |stage| stage == Stage::Asked);
         Some(Confirmed { asked_at: round.asked_at, reads })
     }
 
@@ -326,42 +354,50 @@ impl Reads {
         }
     }
 
-    /// Sets a read aside until a newer stamp is applied. One that is barred waits for the entry
-    /// that bars it, and runs as of that entry's stamp.
+    /// Sets a read aside until more is applied.
     pub fn push_due(&mut self, parcel: &Parcel<'_>, barred_by: Option<(Index, Term)>) {
-        if barred_by.is_none() {
-            self.due.push(parcel);
-            return;
-        }
-        let waits = |p: &&mut Pending| p.barred_by == barred_by && p.stage == Stage::Stranded;
-        match self.pending.iter_mut().find(waits) {
-            Some(pending) => pending.batch.push(parcel),
-            None => {
+        match self.due.last_mut() {
+            Some(due) if due.stamped_by.is_none() && due.barred_by == barred_by => {
+                due.batch.push(parcel);
+            }
+            _ => {
                 let mut batch = self.spares.pop().unwrap_or_default();
                 batch.push(parcel);
-                let (stage, not_before) = (Stage::Stranded, Index(0));
-                self.pending.push_front(Pending { stage, not_before, barred_by, batch });
+                self.due.push(Due { stamped_by: None, barred_by, batch });
             }
         }
     }
 
-    /// Whether reads wait for a newer stamp.
+    /// Takes out what was set aside, oldest first, if `applied` is more than it has seen.
+    pub fn take_due(&mut self, applied: Index) -> Vec<Due> {
+        let is_news = std::mem::replace(&mut self.due_at, applied) != applied;
+        let waits_on = |due: &Due| due.stamped_by.is_none_or(|index| index > applied);
+        if !is_news || defect::is(Defect::DueReadsOvertaken) && self.due.iter().all(waits_on) {
+            return Vec::new();
+        }
+        for due in &mut self.due {
+            due.stamped_by.take_if(|index| *index <= applied);
+        }
+        std::mem::take(&mut self.due)
+    }
+
+    /// Whether reads wait for a newer stamp that nobody has proposed.
     pub fn wants_stamp(&self) -> bool {
-        !self.due.is_empty()
+        self.due.iter().any(|due| due.stamped_by.is_none() && due.barred_by.is_none())
     }
 
     /// Notes that the entry at `index` carries a newer stamp.
     pub fn stamped(&mut self, index: Index) {
-        if !self.due.is_empty() {
-            let batch = std::mem::take(&mut self.due);
-            let (stage, not_before) = (Stage::Confirmed(index), index);
-            self.pending.push_back(Pending { stage, not_before, barred_by: None, batch });
+        for due in &mut self.due {
+            due.stamped_by.get_or_insert(index);
         }
     }
 
     /// Takes out every read whose deadline has passed.
     pub fn take_overdue(&mut self, now: Nanos) -> Vec<ReadBatch> {
-        let mut overdue = vec![self.due.take_overdue(now)];
+        let mut overdue: Vec<_> =
+            self.due.iter_mut().map(|due| due.batch.take_overdue(now)).collect();
+        self.due.retain(|due| !due.batch.is_empty());
         for pending in &mut self.pending {
             let batch = pending.batch.take_overdue(now);
             if pending.stage == Stage::Gathering {
@@ -379,13 +415,18 @@ impl Reads {
 
     /// Whether anything would be given back if the replica led no more.
     pub fn has_unbarred(&self) -> bool {
-        !self.due.is_empty() || self.pending.iter().any(|pending| pending.barred_by.is_none())
+        self.due.iter().any(|due| due.barred_by.is_none())
+            || self.pending.iter().any(|pending| pending.barred_by.is_none())
     }
 
     /// Takes out what no entry bars, oldest first: the replica leads no more. The rest waits for
     /// the fate of the entries that bar it.
     pub fn take_unbarred(&mut self) -> Vec<ReadBatch> {
-        let mut all = vec![std::mem::take(&mut self.due)];
+        for Due { barred_by, batch, .. } in std::mem::take(&mut self.due).into_iter().rev() {
+            let (stage, not_before) = (Stage::Stranded, Index(0));
+            self.pending.push_front(Pending { stage, not_before, barred_by, batch });
+        }
+        let mut all = Vec::new();
         for mut pending in std::mem::take(&mut self.pending) {
             if pending.barred_by.is_some() {
                 pending.stage = Stage::Stranded;
@@ -405,5 +446,74 @@ impl Reads {
         let mut all = self.take_unbarred();
         all.extend(self.pending.drain(..).map(|pending| pending.batch));
         all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::reply::Token;
+
+    fn read(sequence: u32, ordered: bool) -> Parcel<'static> {
+        let origin = Origin::Local(Token { sequence, ..Token::default() });
+        Parcel { origin, ordered, is_read: true, command: b"get", deadline: Nanos(100) }
+    }
+
+    fn sequences(batches: impl IntoIterator<Item = ReadBatch>) -> Vec<u32> {
+        let sequence = |parcel: Parcel<'_>| match parcel.origin {
+            Origin::Local(token) => token.sequence,
+            Origin::Remote { .. } => unreachable!("all are made here"),
+        };
+        batches.into_iter().flat_map(|all| all.iter().map(sequence).collect::<Vec<_>>()).collect()
+    }
+
+    #[test]
+    fn a_lease_confirms_the_reads_that_wait_for_a_round_too() {
+        let mut reads = Reads::new(0);
+        reads.push(&read(1, false), Index(0));
+        reads.start_round(Nanos(0));
+        reads.push(&read(2, false), Index(0));
+        assert_eq!(reads.confirm_all(Index(3)), 2);
+        let runnable = std::iter::from_fn(|| Some(reads.next_runnable(Index(3))?.0));
+        assert_eq!(sequences(runnable), [1, 2]);
+    }
+
+    #[test]
+    fn reads_are_given_back_in_the_order_in_which_they_came() {
+        let mut reads = Reads::new(0);
+        reads.push_due(&read(1, false), None);
+        reads.stamped(Index(5));
+        reads.push_due(&read(2, false), None);
+        reads.push(&read(3, false), Index(0));
+        reads.push(&read(4, true), Index(5));
+        reads.push(&read(5, true), Index(0));
+        assert_eq!(sequences(reads.take_unbarred()), [1, 2, 3, 4, 5]);
+    }
+
+    #[test]
+    fn a_due_read_is_barred_like_any_other_and_stays_so_out_of_office() {
+        for leaves_office in [false, true] {
+            let mut reads = Reads::new(0);
+            reads.push_due(&read(1, false), None);
+            reads.bar(Index(5), Term(1));
+            if leaves_office {
+                assert!(reads.take_unbarred().is_empty() && reads.take_due(Index(4)).is_empty());
+            }
+            assert!(!reads.wants_stamp());
+            assert_eq!(sequences(reads.take_barred(Index(5), Term(1))), [1]);
+        }
+    }
+
+    #[test]
+    fn a_due_read_waits_for_its_stamp_until_that_is_applied() {
+        for (applied, awaited) in [(4, Some(Index(5))), (5, None)] {
+            let mut reads = Reads::new(0);
+            assert!(reads.take_due(Index(3)).is_empty());
+            reads.push_due(&read(1, false), None);
+            assert!(reads.wants_stamp());
+            reads.stamped(Index(5));
+            assert!(!reads.wants_stamp() && reads.take_due(Index(3)).is_empty());
+            assert_eq!(reads.take_due(Index(applied))[0].stamped_by, awaited);
+        }
     }
 }

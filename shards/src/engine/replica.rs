@@ -808,9 +808,10 @@ impl Replica {
             self.propose(data);
             self.stamp_wanted = false;
             (self.removal_wanted, self.removal_allowed) = (false, false);
-            // What waits for this stamp came in before this entry's commands, like other reads.
             self.reads.stamped(index);
-            if gathered.bars_reads {
+            let has_riders =
+                !gathered.riders.batch().is_empty() && !defect::is(Defect::RidersOvertakeReads);
+            if gathered.bars_reads || has_riders {
                 self.reads.bar(index, term);
             }
             self.proposed_bytes += bytes;
@@ -848,7 +849,7 @@ impl Replica {
                     true => self.applied.0,
                     false => Index(self.raw.raft.raft_log.committed),
                 };
-                courier.counts.lease += self.reads.confirm_gathered(index) as u64;
+                courier.counts.lease += self.reads.confirm_all(index) as u64;
             }
         }
         let is_asked = self.reads.is_gathering() || !self.questions.is_empty();

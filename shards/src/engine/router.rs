@@ -14,7 +14,7 @@
 //! - a long request takes the lane for bulk once what was sent before it has arrived, and what
 //!   follows it does the same until it has arrived itself;
 //! - a read whose answer was lost is not tried again when a later write of its connection may have
-//!   run meanwhile, or has: the answer to a short write can overtake that to a long read.
+//!   run meanwhile, or a later request is answered: a short answer can overtake a long one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -137,31 +137,33 @@ struct Route {
     filling: Option<u64>,
     /// The last batch, and its lane, until an answer shows that it has arrived.
     last_sent: Option<(Lane, u64)>,
-    early: EarlyWrites,
+    early: EarlyAnswers,
 }
 
-/// Writes that were answered while requests from before them were not: the last one of each
+/// Requests that were answered while some from before them were not: the last one of each
 /// connection.
 #[derive(Debug, Default)]
-struct EarlyWrites {
-    numbers: BTreeMap<u32, u64>,
-    /// The last batch that one of them was in. They count until all before it have ended.
-    last_batch: u64,
+struct EarlyAnswers {
+    /// Its number, and the last batch with one. It counts until all before that have ended.
+    last: BTreeMap<u32, (u64, u64)>,
+    /// When all up to this batch have ended, those that count no more are forgotten.
+    review_at: u64,
 }
 
-impl EarlyWrites {
+impl EarlyAnswers {
     /// Notes the end of a batch, when `oldest` is the first that is still under way.
     fn note(&mut self, id: u64, items: &[Sent], oldest: Option<u64>) {
-        if oldest.is_some_and(|oldest| oldest < id) {
+        let oldest = oldest.unwrap_or(u64::MAX);
+        if oldest < id {
             // Who has no unanswered read before a write does not ask for order.
-            let early = items.iter().filter(|sent| sent.answered && sent.ordered && !sent.is_read);
+            let early = items.iter().filter(|sent| sent.answered && (sent.is_read || sent.ordered));
             for sent in early {
-                let last = self.numbers.entry(sent.token.connection).or_insert(0);
-                *last = sent.number.max(*last);
-                self.last_batch = self.last_batch.max(id);
+                let (number, batch) = self.last.entry(sent.token.connection).or_default();
+                (*number, *batch) = (sent.number.max(*number), id.max(*batch));
             }
-        } else if !self.numbers.is_empty() && oldest.is_none_or(|oldest| oldest > self.last_batch) {
-            self.numbers.clear();
+        } else if !self.last.is_empty() && oldest > self.review_at {
+            self.last.retain(|_, (_, batch)| *batch > oldest);
+            self.review_at = self.last.values().map(|&(_, batch)| batch).max().unwrap_or(0);
         }
     }
 }
@@ -173,8 +175,9 @@ impl Route {
     }
 }
 
-/// The number of the last write of each connection with a shard that has or may have run.
-type LostWrites = BTreeMap<(ShardId, u32), u64>;
+/// The number of the last request of each connection with a shard that no read may run behind: a
+/// write that may have run, or whatever is answered.
+type Overtakers = BTreeMap<(ShardId, u32), u64>;
 
 /// An outcome that the router itself came to.
 pub type Verdict = (Token, Status);
@@ -575,39 +578,43 @@ impl Router {
     /// Ends batches in ascending order whose answers will not come: writes have an unknown fate,
     /// reads go around again.
     fn lose(&mut self, lost: Vec<u64>, verdicts: &mut Vec<Verdict>) {
-        let writes = self.lost_writes(&lost);
+        let overtakers = self.overtakers(&lost);
         for id in lost.into_iter().rev() {
-            self.give_up(id, Status::LinkLost, &writes, verdicts);
+            self.give_up(id, Status::LinkLost, &overtakers, verdicts);
         }
     }
 
-    /// The last write of each connection that has or may have run, if these batches are lost. What
-    /// was sent again stands in a later batch than what followed it: the order of batches says
-    /// nothing.
-    fn lost_writes(&self, lost: &[u64]) -> LostWrites {
-        let mut writes = LostWrites::new();
+    /// What has or may have overtaken reads, if these batches are lost. What was sent again stands
+    /// in a later batch than what followed it: the order of batches says nothing.
+    fn overtakers(&self, lost: &[u64]) -> Overtakers {
+        let mut overtakers = Overtakers::new();
+        let mut shards = BTreeSet::new();
         for id in lost.iter().filter(|id| !self.filled.contains(id)) {
             let Some(batch) = self.batches.get(id) else { continue };
             let mut add = |connection, number: u64| {
-                let last = writes.entry((batch.shard, connection)).or_insert(0);
+                let last = overtakers.entry((batch.shard, connection)).or_insert(0);
                 *last = number.max(*last);
             };
-            for sent in batch.items.iter().filter(|sent| !sent.is_read && !sent.returned) {
+            for sent in
+                batch.items.iter().filter(|sent| sent.answered || !sent.is_read && !sent.returned)
+            {
                 add(sent.token.connection, sent.number);
             }
-            let early = &self.routes[usize::from(batch.shard.0)].early;
-            early.numbers.iter().for_each(|(&connection, &number)| add(connection, number));
+            if shards.insert(batch.shard) {
+                let early = &self.routes[usize::from(batch.shard.0)].early;
+                early.last.iter().for_each(|(&connection, &(number, _))| add(connection, number));
+            }
         }
-        writes
+        overtakers
     }
 
     /// Ends a batch whose answers will not be waited for. Of what was sent, writes have an unknown
-    /// fate; reads go around again, unless a later one of the `writes` is their connection's.
+    /// fate; reads go around again, unless a later one of `overtakers` is their connection's.
     fn give_up(
         &mut self,
         id: u64,
         status: Status,
-        writes: &LostWrites,
+        overtakers: &Overtakers,
         verdicts: &mut Vec<Verdict>,
     ) {
         let was_sent = !self.filled.contains(&id);
@@ -615,7 +622,7 @@ impl Router {
             && was_sent
         {
             let is_followed = |sent: &Sent| {
-                let last = writes.get(&(batch.shard, sent.token.connection));
+                let last = overtakers.get(&(batch.shard, sent.token.connection));
                 last.is_some_and(|&last| sent.number < last)
             };
             for sent in batch.items.iter_mut().rev().filter(|sent| !sent.answered) {
@@ -638,9 +645,9 @@ impl Router {
     /// fate, what is parked will not be done.
     pub fn end(&mut self, verdicts: &mut Vec<Verdict>) {
         let under_way: Vec<u64> = self.batches.keys().copied().collect();
-        let writes = self.lost_writes(&under_way);
+        let overtakers = self.overtakers(&under_way);
         for id in under_way.into_iter().rev() {
-            self.give_up(id, Status::LinkLost, &writes, verdicts);
+            self.give_up(id, Status::LinkLost, &overtakers, verdicts);
         }
         for (shard, route) in self.routes.iter_mut().enumerate() {
             for parked in route.parked.drain(..) {
@@ -655,7 +662,7 @@ impl Router {
         let overdue: Vec<u64> =
             self.batches.iter().filter(|(_, b)| b.deadline <= now).map(|(&id, _)| id).collect();
         for id in overdue.into_iter().rev() {
-            self.give_up(id, Status::DeadlinePassed, &LostWrites::new(), verdicts);
+            self.give_up(id, Status::DeadlinePassed, &Overtakers::new(), verdicts);
         }
         for &shard in &self.waiting {
             let route = &mut self.routes[usize::from(shard.0)];
@@ -722,16 +729,16 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_read_is_not_tried_again_behind_a_later_write_that_was_answered() {
+    fn a_lost_read_is_not_tried_again_behind_a_later_request_that_was_answered() {
         // In a batch of its own, which has ended, or in one with something that is unanswered.
-        for is_alone in [true, false] {
+        for (is_alone, is_read) in [(true, false), (false, false), (true, true), (false, true)] {
             let mut outbox = outbox();
             let mut router = Router::new(at(2), 1, 1 << 20, 0);
             assert!(router.observe(SHARD, view(4, Some(1))));
             ask(&mut router, &outbox, 1, true, false);
             ask(&mut router, &outbox, 2, true, false);
             router.seal(&mut outbox);
-            ask(&mut router, &outbox, 1, false, true);
+            ask(&mut router, &outbox, 1, is_read, !is_read);
             if !is_alone {
                 ask(&mut router, &outbox, 3, true, false);
             }
@@ -740,9 +747,28 @@ mod tests {
             let mut verdicts = Vec::new();
             router.link_down(at(1), &mut verdicts);
             let verdicts: Vec<_> = verdicts.iter().map(|(token, _)| token.connection).collect();
-            assert_eq!(verdicts, [1], "its write has run");
+            assert_eq!(verdicts, [1], "what followed it has run");
             let parked = router.routes[0].parked.iter().map(|parked| parked.token.connection);
             assert!(parked.eq((2..=3).take(2 - usize::from(is_alone))), "others go around again");
+        }
+    }
+
+    #[test]
+    fn early_answers_are_forgotten_although_there_are_always_some() {
+        let mut outbox = outbox();
+        let mut router = Router::new(at(2), 1, 1 << 20, 0);
+        assert!(router.observe(SHARD, view(4, Some(1))));
+        // A write and a read of new connections. The read is answered at once, the write late.
+        for round in 0..100 {
+            for is_read in [false, true] {
+                ask(&mut router, &outbox, 2 * round + u32::from(is_read), is_read, false);
+                router.seal(&mut outbox);
+            }
+            let read = u64::from(2 * round + 1);
+            assert!(router.answer(read, at(1), 0, Status::Ok).is_some());
+            assert!(round < 2 || router.answer(read - 5, at(1), 0, Status::Ok).is_some());
+            let last = &router.routes[0].early.last;
+            assert!(last.len() <= 4 && last.contains_key(&(2 * round + 1)), "{last:?}");
         }
     }
 

@@ -12,6 +12,7 @@ use shards::contract::{Durability, ReadMode};
 use shards::defect::{Defect, activate};
 
 use crate::options::{Faults, Keys, MILLI, Options, SECOND};
+use crate::read_order;
 use crate::run::run;
 use crate::scenarios::{self, Scenario};
 
@@ -29,7 +30,7 @@ enum Play {
     Seeds(fn(Options) -> Options),
 }
 
-const DEFECTS: [(Defect, Play); 30] = [
+const DEFECTS: [(Defect, Play); 32] = [
     (Defect::ReusedReadContext, Play::Scenario(scenarios::LATE_CONFIRMATIONS)),
     (Defect::LeaseOfRaftRs, Play::Scenario(scenarios::PAUSED_LEADER)),
     (Defect::LeaseAfterTimeoutNow, Play::Scenario(scenarios::READ_AFTER_HANDING_OVER)),
@@ -60,6 +61,8 @@ const DEFECTS: [(Defect, Play); 30] = [
     (Defect::NoTimeSinceOwnStamp, Play::Scenario(scenarios::ELECTED_AGAIN)),
     (Defect::StageWithAGap, Play::Seeds(in_parts)),
     (Defect::NewLeaderByOwnClock, Play::Scenario(scenarios::FAST_WALL_CLOCK)),
+    (Defect::RidersOvertakeReads, Play::Scenario(read_order::RIDER_BEHIND_A_ROUND)),
+    (Defect::DueReadsOvertaken, Play::Scenario(read_order::DUE_AND_WRITTEN_AGAIN)),
 ];
 
 /// Without any reason for a key to vanish.

@@ -23,6 +23,7 @@ mod parts;
 mod presence;
 mod promises;
 mod random;
+mod read_order;
 mod removal;
 mod run;
 mod scenarios;

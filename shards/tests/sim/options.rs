@@ -173,6 +173,8 @@ pub struct Options {
     pub read_share: u64,
     /// Share of the reads that any replica may answer.
     pub replica_read_share: u64,
+    /// Whether no replica ever leaves a read to the leader, so that these have an order too.
+    pub replicas_answer_all: bool,
     /// Bytes by which values are padded, at most.
     pub padding_max: u64,
 }
@@ -264,6 +266,7 @@ impl Options {
             read_share: *random.pick(&[200, 500, 800]),
             // From a stream of its own, so that older seeds play the same faults.
             replica_read_share: *Random::stream(seed, "replica reads").pick(&[0, 500, 1_000]),
+            replicas_answer_all: false,
             padding_max: if is_bulky { 20_000 } else { padding_max },
         }
     }

@@ -107,6 +107,8 @@ impl World {
             record,
             shard,
             is_read: false,
+            ordered: false,
+            is_for_leader: true,
             asked,
             called: self.now,
             frozen_at_call: self.frozen_ns(place),

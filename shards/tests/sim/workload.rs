@@ -66,6 +66,9 @@ pub struct Pending {
     pub record: usize,
     pub shard: ShardId,
     pub is_read: bool,
+    pub ordered: bool,
+    /// Whether no other replica may answer it. Only then do reads have an order among themselves.
+    pub is_for_leader: bool,
     pub asked: Asked,
     pub called: u64,
     pub frozen_at_call: u64,
@@ -539,12 +542,12 @@ impl World {
             true => ReadFrom::Replica,
             false => ReadFrom::Leader,
         };
-        let rivals = |other: &&Pending| other.shard == shard && !(is_read && other.is_read);
-        let ordered = client.pending.values().filter(rivals).any(|p| p.is_read != is_read);
-        let after = client
-            .pending
-            .values()
-            .filter(rivals)
+        let before = || client.pending.values().filter(|other| other.shard == shard);
+        let ordered = before().any(|other| other.is_read != is_read || is_read && other.ordered);
+        let is_for_leader = ordered || read_from == ReadFrom::Leader;
+        let is_steady = self.options.replicas_answer_all;
+        let after = before()
+            .filter(|other| !is_read || is_steady || is_for_leader && other.is_for_leader)
             .map(|other| other.record)
             .filter(|&other| records[other].key == key)
             .collect();
@@ -552,7 +555,17 @@ impl World {
             Some(_) => transactions::draw_key(claims, self.options.claim_share, is_alone).to_vec(),
             None => key_name(key),
         };
-        let pending = Pending { record, shard, is_read, asked, called: now, frozen_at_call };
+        let called = now;
+        let pending = Pending {
+            record,
+            shard,
+            is_read,
+            ordered,
+            is_for_leader,
+            asked,
+            called,
+            frozen_at_call,
+        };
         let token = self.workload.add_pending(place, pending);
         let sequence = token.sequence;
         batch.push_read(shard, token, ordered, read_from, &Command { key: &name, operation });

@@ -379,6 +379,14 @@ impl Replica {
             return;
         }
         let mut running = None;
+        for due in self.reads.take_due(self.applied.0) {
+            let running = *running.get_or_insert_with(|| self.clock.running(now));
+            self.run_batch(running, &due.batch, due.barred_by, courier);
+            self.reads.recycle(due.batch);
+            if let Some(index) = due.stamped_by {
+                self.reads.stamped(index);
+            }
+        }
         while let Some((batch, barred_by)) = self.reads.next_runnable(self.applied.0) {
             let running = *running.get_or_insert_with(|| self.clock.running(now));
             self.run_batch(running, &batch, barred_by, courier);

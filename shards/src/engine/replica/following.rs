@@ -173,21 +173,22 @@ impl Replica {
         let view = self.view();
         loop {
             let stamp = self.store.stamp();
-            let runnable = self.follower_reads.next_runnable(self.applied.0, stamp);
-            let Some((batch, running)) = runnable else { return };
-            let mut ahead = batch.ahead();
-            for parcel in batch.iter() {
+            let Some(runnable) = self.follower_reads.next_runnable(self.applied.0, stamp) else {
+                return;
+            };
+            let mut ahead = runnable.batch.ahead();
+            for parcel in runnable.batch.iter() {
                 let lookup = ahead.next_read(&self.store);
                 let Ok((command, _)) = Command::decode(parcel.command) else {
                     courier.fail(self.shard, view, &[parcel.origin], Status::Invalid);
                     continue;
                 };
-                match self.store.read_with(lookup, &command, running) {
+                match self.store.read_with(lookup, &command, runnable.running) {
                     ReadOutcome::Done(outcome) => {
                         courier.counts.follower += 1;
                         courier.deliver(self.shard, view, parcel.origin, &outcome);
                     }
-                    ReadOutcome::Due => self.follower_reads.push_due(&parcel, running),
+                    ReadOutcome::Due => self.follower_reads.push_due(&parcel, &runnable),
                 }
             }
         }

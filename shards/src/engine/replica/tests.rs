@@ -148,7 +148,7 @@ fn a_read_waits_for_its_own_write_when_that_of_another_client_has_expired() {
         work: &mut Work::new(3),
     };
     replica.expire_gathered(Nanos(10), &mut courier);
-    replica.reads.confirm_gathered(replica.applied.0);
+    replica.reads.confirm_all(replica.applied.0);
     let written = replica.proposed.back().expect("its write").index;
     assert!(replica.reads.next_runnable(replica.applied.0).is_none(), "not applied yet");
     assert!(replica.reads.next_runnable(written).is_some());
