@@ -221,6 +221,7 @@ impl Connection {
             && self.replies.outstanding() < REQUESTS_IN_FLIGHT_MAX as u32
             && self.replies.buffered_bytes() < OUTPUT_HIGH_WATER_BYTES
             && self.replies.has_room_for_questions()
+            && !self.replies.is_catching_up()
             && !self.replies.is_overflowed()
     }
 }

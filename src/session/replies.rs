@@ -19,6 +19,7 @@
 
 mod core_reads;
 mod long_reads;
+mod order;
 mod output;
 
 use std::collections::VecDeque;
@@ -39,6 +40,9 @@ use crate::session::context::BufferPool;
 pub use core_reads::CoreReads;
 use core_reads::Share;
 use long_reads::{CHAINS, LongRead, PartialRead};
+#[cfg(test)]
+pub use order::CHAINED_READS_MAX;
+use order::Order;
 use output::Output;
 
 /// How the outcome of a request is put into words, with what the protocol needs for it.
@@ -304,16 +308,6 @@ impl Questions {
 /// The shard for which calls to all cores count, since they have none.
 pub const CALLED: ShardId = ShardId(0);
 
-/// Counters of unanswered requests; shards share one if their ids are equal modulo this.
-const SHARD_COUNTERS: usize = 32;
-
-/// Requests to a shard that are at the engine.
-#[derive(Clone, Copy, Debug, Default)]
-struct Unanswered {
-    reads: u32,
-    writes: u32,
-}
-
 /// See the module's description.
 #[derive(Debug, Default)]
 pub struct ReplyQueue {
@@ -327,7 +321,7 @@ pub struct ReplyQueue {
     stash: Stash,
     held: Stash,
     output: Output,
-    unanswered: [Unanswered; SHARD_COUNTERS],
+    order: Order,
     /// The newest read in parts of each chain.
     chains: [u32; CHAINS],
     /// Reads whose values come in several parts, or may.
@@ -587,7 +581,7 @@ impl ReplyQueue {
     /// [`settle`](Self::settle) takes it for a read of [`CALLED`].
     pub fn call(&mut self, (sequence, part): (u32, u32)) -> Token {
         self.share.ask();
-        self.unanswered[usize::from(CALLED.0)].reads += 1;
+        self.order.send_read(CALLED);
         Token { connection: self.connection, sequence, part }
     }
 
@@ -760,23 +754,15 @@ impl ReplyQueue {
         requests: &mut RequestBatch,
     ) {
         let token = Token { connection: self.connection, sequence, part };
-        // Neither may a read overtake a write of this connection, nor a write a read.
         let is_read = command.operation.is_read();
-        let counters = usize::from(shard.0) % SHARD_COUNTERS;
         if !is_read
-            && (self.unanswered[counters].reads > 0 || !self.long_reads.is_empty())
+            && (self.order.has_reads(shard) || !self.long_reads.is_empty())
             && !matches!(command.operation, Operation::Stage { .. })
         {
             self.protect_reads(shard, command.key, requests);
         }
-        let unanswered = &mut self.unanswered[counters];
-        let ordered = if is_read {
-            unanswered.reads += 1;
-            unanswered.writes > 0
-        } else {
-            unanswered.writes += 1;
-            unanswered.reads > 0
-        };
+        let ordered =
+            if is_read { self.order.send_read(shard) } else { self.order.send_write(shard) };
         self.share.ask();
         requests.push_read(shard, token, ordered, self.read_from, command);
     }
@@ -784,9 +770,7 @@ impl ReplyQueue {
     /// Notes that the engine has answered what [`send`](Self::send) sent.
     pub fn settle(&mut self, shard: ShardId, is_write: bool) {
         self.share.settle();
-        let unanswered = &mut self.unanswered[usize::from(shard.0) % SHARD_COUNTERS];
-        let count = if is_write { &mut unanswered.writes } else { &mut unanswered.reads };
-        *count = count.saturating_sub(1);
+        self.order.settle(shard, is_write);
     }
 
     /// What tokens call the connection.
@@ -882,7 +866,12 @@ impl ReplyQueue {
 
     /// Whether the engine has writes that it has not answered.
     pub fn has_unanswered_writes(&self) -> bool {
-        self.unanswered.iter().any(|unanswered| unanswered.writes > 0)
+        self.order.has_writes()
+    }
+
+    /// Whether no request is to be taken until the reads that were sent behind a write have run.
+    pub fn is_catching_up(&self) -> bool {
+        self.order.is_catching_up()
     }
 
     /// Whether another question about a collection may be asked.

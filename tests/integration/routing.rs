@@ -56,6 +56,40 @@ fn a_pipeline_is_answered_in_order_and_sees_its_own_writes() {
 }
 
 #[test]
+fn a_client_that_keeps_reads_under_way_never_sees_a_counter_fall() {
+    const WINDOW: usize = 32;
+    let cluster = Cluster::start(Shape::default());
+    let [increment, get] = ["INCR", "GET"].map(|name| Resp::encode(&[name.as_bytes(), b"counter"]));
+    // Every so many requests one is a write, and another is sent whenever one is answered.
+    let stream = |mut connection: Resp, writes_every: usize| {
+        let mut newest = 0;
+        for number in 0..20_000 {
+            let request = if number % writes_every == 0 { &increment } else { &get };
+            connection.send(request).expect("a request is sent");
+            if number < WINDOW {
+                continue;
+            }
+            let seen = match connection.receive().expect("a reply") {
+                Value::Integer(sum) => sum,
+                // A machine that is busy enough loses leaders.
+                Value::Error(_) => continue,
+                value => value.text().parse().expect("a number"),
+            };
+            assert!(seen >= newest, "reply {} shows {seen} after {newest}", number - WINDOW);
+            newest = seen;
+        }
+    };
+    std::thread::scope(|scope| {
+        for node in 1..=3 {
+            for writes_every in [2, 20, 1_000] {
+                let (address, stream) = (cluster.socket(node, 7400), &stream);
+                scope.spawn(move || stream(Resp::connect(address).expect("a node"), writes_every));
+            }
+        }
+    });
+}
+
+#[test]
 fn both_protocols_see_one_keyspace() {
     let cluster = Cluster::start(Shape::default());
     let mut resp = cluster.resp(1, 7400);

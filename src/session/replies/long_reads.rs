@@ -12,11 +12,12 @@
 //! **Order.** A read must not see what its connection writes behind it. So before a write of a key
 //! is sent, whoever still reads that key in parts asks for the value whole: the engine keeps the
 //! two in order, and what is overwritten then is on its way already. If the first part turns out to
-//! have been everything, nobody waits for the rest. To find such reads without looking at all
-//! slots, those with the same hash of the key are chained, from the newest backwards.
+//! have been everything, it is the answer: it was read before the connection's later reads, and the
+//! whole behind them. To find such reads without looking at all slots, those with the same hash of
+//! the key are chained, from the newest backwards.
 //!
-//! What it does not promise: a read that starts over sees what others wrote meanwhile, also where a
-//! later read of the same pipeline, to which nobody promised an order with it, saw less.
+//! What it does not promise: a read that starts over, or takes the whole, sees what others wrote
+//! meanwhile, also where a later read of the same pipeline saw less.
 //!
 //! Invariants:
 //! - Only the read at the head of the queue gathers, so a connection that asks for many long values
@@ -102,6 +103,8 @@ pub(super) struct LongRead {
     value_start: usize,
     /// The right to ask for more than the first part.
     place: Option<Place>,
+    /// The answer with the whole, if it has overtaken that with the first part.
+    early_whole: Option<(Reply, Option<Vec<u8>>)>,
 }
 
 impl LongRead {
@@ -121,12 +124,23 @@ impl LongRead {
             encoded: Vec::new(),
             value_start: 0,
             place: None,
+            early_whole: None,
         }
     }
 
     /// How much the engine has not answered.
     fn under_way_len(&self) -> usize {
         self.under_way.iter().flatten().count()
+    }
+
+    fn awaits_first(&self) -> bool {
+        self.under_way.iter().flatten().any(|&(_, asked)| asked == Asked::First)
+    }
+
+    /// Bytes of values that it holds.
+    fn held_bytes(&self) -> usize {
+        let whole = self.early_whole.as_ref().and_then(|(_, value)| value.as_ref());
+        self.encoded.len() + whole.map_or(0, Vec::len)
     }
 
     /// What was asked for under `number`, which is answered now.
@@ -275,17 +289,22 @@ impl ReplyQueue {
         let Some(index) = self.find_long_read(reply.token.sequence) else { return };
         let read = &mut self.long_reads[index];
         let Some(asked) = read.take_asked(reply.token.part) else { return };
-        let shard = read.shard;
+        let (shard, is_early) = (read.shard, asked == Asked::Whole && read.awaits_first());
+        let early_whole = read.early_whole.take_if(|_| asked == Asked::First);
         self.settle(shard, false);
-        if self.is_outcome(index, asked, reply, value, buffers) {
+        if is_early {
+            self.long_reads[index].early_whole = Some((*reply, value.map(<[u8]>::to_vec)));
+        } else if self.is_outcome(index, asked, reply, value, buffers) {
             self.conclude_long_read(index, asked, reply, value, buffers);
+        } else if let Some((reply, value)) = early_whole {
+            self.conclude_long_read(index, Asked::Whole, &reply, value.as_deref(), buffers);
         }
         self.read_on(index, requests);
         let read = &self.long_reads[index];
         if read.progress == Progress::Done && read.under_way_len() == 0 {
             self.long_reads.swap_remove(index);
         }
-        self.gathered = self.long_reads.iter().map(|read| read.encoded.len()).sum();
+        self.gathered = self.long_reads.iter().map(LongRead::held_bytes).sum();
     }
 
     /// Takes what has come, and returns whether the read can be answered now.
@@ -443,7 +462,7 @@ impl ReplyQueue {
         self.conclude_long_read(index, Asked::First, &reply, None, buffers);
         // Without a place nothing is under way.
         self.long_reads.swap_remove(index);
-        self.gathered = self.long_reads.iter().map(|read| read.encoded.len()).sum();
+        self.gathered = self.long_reads.iter().map(LongRead::held_bytes).sum();
         self.advance(buffers);
         self.go_on_reading(requests);
         self.check_overflow();

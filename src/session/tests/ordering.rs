@@ -6,6 +6,7 @@ use shards::reply::{Reply, Status, Token};
 
 use super::{Rig, Shuffle};
 use crate::session::PortKind;
+use crate::session::replies::CHAINED_READS_MAX;
 
 /// A pipeline with every kind of reply slot, and the replies it gets.
 fn pipeline(count: usize) -> (Vec<u8>, Vec<u8>) {
@@ -156,6 +157,67 @@ fn reads_and_writes_that_must_not_overtake_each_other_are_marked() {
     rig.answer();
     rig.feed(b"GET {a}1\r\nMSET {a}3 x {b}1 y\r\nMGET {a}1 {b}2 {c}3\r\n");
     assert_eq!(marks(&rig), [false, true, false, true, true, false]);
+}
+
+/// Sends one request, and returns whether it is ordered.
+fn is_ordered(rig: &mut Rig, request: &str) -> bool {
+    rig.feed(format!("{request}\r\n").as_bytes());
+    rig.requests.requests().last().expect("a request").ordered
+}
+
+/// Answers the requests with these numbers.
+fn settle(rig: &mut Rig, sequences: std::ops::Range<u32>) {
+    for sequence in sequences {
+        rig.reply(Reply::bare(Token { connection: 7, sequence, part: 0 }, Status::NotFound), None);
+    }
+}
+
+#[test]
+fn reads_are_ordered_for_as_long_as_one_from_behind_a_write_may_be_overtaken() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    assert_eq!(["INCR a", "GET a"].map(|request| is_ordered(&mut rig, request)), [false, true]);
+    settle(&mut rig, 0..1);
+    assert_eq!(["GET a", "GET b"].map(|request| is_ordered(&mut rig, request)), [true, false]);
+    settle(&mut rig, 1..2);
+    assert!(is_ordered(&mut rig, "GET a"), "the second may wait for a later entry than the first");
+    settle(&mut rig, 2..5);
+    assert_eq!(["GET a", "GET a"].map(|request| is_ordered(&mut rig, request)), [false, false]);
+}
+
+#[test]
+fn a_client_that_has_stopped_writing_does_not_wait_for_commits_for_ever() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    let mut sent = 0;
+    // Each read is answered when the next has come.
+    let mut read_on = |rig: &mut Rig, request| {
+        assert!(rig.session.wants_input(), "after {sent} requests");
+        is_ordered(rig, request);
+        sent += 1;
+        if request == "GET a" {
+            settle(rig, 0..sent - 1);
+        }
+    };
+    for chained in [CHAINED_READS_MAX - 1, CHAINED_READS_MAX] {
+        read_on(&mut rig, "INCR {a}2");
+        (0..=chained).for_each(|_| read_on(&mut rig, "GET a"));
+    }
+    assert!(!rig.session.wants_input());
+    settle(&mut rig, 0..sent);
+    assert!(rig.session.wants_input() && !is_ordered(&mut rig, "GET a"));
+}
+
+#[test]
+fn a_read_that_is_asked_again_before_a_write_shows_what_it_found_first_if_that_is_all() {
+    for (length, expected) in [(3, b"$3\r\nold\r\n"), (9, b"$3\r\nnew\r\n")] {
+        let mut rig = Rig::new(PortKind::AnyCore);
+        rig.feed(b"GET a\r\nSET a x\r\n");
+        for (part, number, value) in [(1, 3, b"new"), (0, length, b"old")] {
+            assert!(rig.output().is_empty());
+            let token = Token { connection: 7, sequence: 0, part };
+            rig.reply(Reply { number, ..Reply::bare(token, Status::Ok) }, Some(value));
+        }
+        assert_eq!(rig.output(), expected);
+    }
 }
 
 #[test]
