@@ -192,20 +192,17 @@ impl FollowerReads {
 
     /// The next batch that may run now that `applied` is applied, with this stamp.
     pub fn next_runnable(&mut self, applied: Index, stamp: Millis) -> Option<Runnable> {
-        let may_run = |pending: &Pending| match pending.stage {
+        let runs_as_of = |pending: &Pending| match pending.stage {
             Stage::Confirmed(point) => {
-                point.index <= applied || defect::is(Defect::FollowerReadsAtOnce)
+                let may_run = point.index <= applied || defect::is(Defect::FollowerReadsAtOnce);
+                may_run.then_some(point.running)
             }
-            Stage::Due(_, tried_at) => tried_at < applied,
-            Stage::Gathering | Stage::Asked(_) | Stage::Refused => false,
+            Stage::Due(running, tried_at) => (tried_at < applied).then(|| running.max(stamp)),
+            Stage::Gathering | Stage::Asked(_) | Stage::Refused => None,
         };
-        let place = self.pending.iter().position(may_run)?;
+        let mut times = self.pending.iter().map(runs_as_of).enumerate();
+        let (place, running) = times.find_map(|(place, running)| Some((place, running?)))?;
         let pending = self.pending.remove(place)?;
-        let running = match pending.stage {
-            Stage::Confirmed(point) => point.running,
-            Stage::Due(running, _) => running.max(stamp),
-            _ => stamp,
-        };
         Some(Runnable { batch: pending.batch, running, applied, age_ticks: pending.age_ticks })
     }
 
