@@ -8,6 +8,7 @@
 
 mod backlog;
 mod boot;
+mod busy;
 mod checkers;
 mod claims;
 mod collections;
