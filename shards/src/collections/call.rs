@@ -221,7 +221,7 @@ impl<'a> Call<'a> {
     }
 
     /// Whether an encoded call looks for elements of a list, or for what is pending in a stream, to
-    /// which nothing leads: it takes the longer the more there is.
+    /// which nothing leads: it may take the longer the more there is.
     pub fn passes_by_all(encoded: &[u8]) -> bool {
         let &[action, kind, ..] = encoded else { return false };
         let kind = Kind::ALL.get(usize::from(kind)).copied();
@@ -235,7 +235,8 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// The same for one that is decoded.
+    /// The same for one that is decoded. Replicas refuse transactions by this, so it goes by the
+    /// worst case, and not by the tallies of a stream, which differ between them.
     pub(crate) fn is_search(&self) -> bool {
         match (self.kind, self.action) {
             (Kind::List, Action::Search | Action::Insert | Action::Remove) => true,

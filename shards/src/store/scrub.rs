@@ -11,7 +11,7 @@
 //! of collections have hashes of their own, and are looked at when their entry's turn has come.
 //!
 //! It finds damage in keys, values, versions, deadlines and flags. It does not look at the order,
-//! the table and the expiry index.
+//! the table, the expiry index and the tallies of streams.
 
 use super::Store;
 use super::arena::Address;

@@ -11,16 +11,19 @@
 //! | 3, number of the group (8), id (16) | number of the consumer (8), when (8), how often (8) |
 //!
 //! Numbers are never used again, so what a removed consumer has left behind is nobody else's.
+//!
+//! Invariant: what is pending changes only together with the [tallies](super::tallies).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::super::Kind;
 use super::super::call::{Action, Call};
-use super::super::packed::{Record, push_absent, push_element};
+use super::super::packed::{Packed, Record, push_absent, push_element};
 use super::super::stream::{DeliveredAt, Delivery, StreamId};
 use super::stream::{element, id_at, number_at, push_if_fits};
-use super::{Segmented, check_length};
+use super::tallies::Holder;
+use super::{Segment, Segmented, check_length};
 use crate::ids::Millis;
 use crate::reply::Status;
 
@@ -124,6 +127,20 @@ impl Pending {
     }
 }
 
+/// Who holds which entry, if a record of the ledger says that one is pending.
+fn holding(name: &[u8], value: &[u8]) -> Option<(Holder, StreamId)> {
+    let (group, id) = name.strip_prefix(&[PENDING])?.split_first_chunk()?;
+    let consumer = Pending::from_bytes(value)?.consumer;
+    Some((Holder { group: u64::from_be_bytes(*group), consumer }, StreamId::from_bytes(id)?))
+}
+
+/// What is pending among some records of a ledger.
+pub(super) fn pending_in<'a>(
+    records: impl Iterator<Item = Record<'a>>,
+) -> impl Iterator<Item = (Holder, StreamId)> {
+    records.filter_map(|record| holding(record.name, record.rest))
+}
+
 /// A number of entries as clients know it.
 fn count_of(entries: u64) -> i64 {
     i64::try_from(entries).unwrap_or(i64::MAX)
@@ -213,6 +230,27 @@ impl Segmented {
         }
     }
 
+    /// The same for one consumer, by its number, between two ids.
+    fn visit_pending_for(
+        &self,
+        (group, consumer): (Group, u64),
+        (from, to): (StreamId, StreamId),
+        mut visit: impl FnMut(StreamId, Pending) -> bool,
+    ) {
+        let mut goes_on = true;
+        for span in self.tallies.spans(Holder { group: group.number, consumer }) {
+            let (first, last) = (span.first.max(from), span.last.min(to));
+            if goes_on && first <= last {
+                self.visit_pending(group, first, |id, pending| {
+                    if id <= last && pending.consumer == consumer {
+                        goes_on = visit(id, pending);
+                    }
+                    goes_on && id < last
+                });
+            }
+        }
+    }
+
     fn pending(&self, group: Group, id: StreamId) -> Option<Pending> {
         let mut found = None;
         self.visit_pending(group, id, |other, pending| {
@@ -231,20 +269,22 @@ impl Segmented {
 
     /// How much is pending for each consumer of a group, by their numbers.
     fn pending_counts(&self, group: Group) -> BTreeMap<u64, u64> {
-        let mut counts = BTreeMap::new();
-        self.visit_pending(group, StreamId::MIN, |_, pending| {
-            *counts.entry(pending.consumer).or_default() += 1;
-            true
-        });
-        counts
+        self.tallies.counts(group.number).unwrap_or_else(|| {
+            let mut counts = BTreeMap::new();
+            self.visit_pending(group, StreamId::MIN, |_, pending| {
+                *counts.entry(pending.consumer).or_default() += 1;
+                true
+            });
+            counts
+        })
     }
 
     fn describe_groups(&self, answer: &mut Vec<u8>) {
         for (name, group) in self.groups() {
             push_element(answer, name);
-            let pending = self.places_with(&group.prefix(PENDING)).len() as u64;
-            for number in [self.consumers(group).len() as u64, pending] {
-                push_element(answer, &number.to_le_bytes());
+            for kind in [CONSUMER, PENDING] {
+                let count = self.places_with(&group.prefix(kind)).len() as u64;
+                push_element(answer, &count.to_le_bytes());
             }
             push_element(answer, &group.last.to_bytes());
             for number in [Some(group.read).filter(|read| *read != UNKNOWN), self.lag(group)] {
@@ -286,18 +326,20 @@ impl Segmented {
     ) -> Result<(), Status> {
         let (first, last) = (id_at(call, 1)?, id_at(call, 2)?);
         let [count, idle_ms] = call.numbers.map(|number| number.max(0) as u64);
-        let consumers = self.consumers(group);
+        let wanted = { call.elements }.nth(3).flatten();
+        let consumers = match wanted {
+            Some(name) => Vec::from_iter(self.consumer(group, name).map(|known| (name, known))),
+            None => self.consumers(group),
+        };
         let names: BTreeMap<_, _> =
             consumers.iter().map(|(name, consumer)| (consumer.number, *name)).collect();
-        let wanted = { call.elements }.nth(3).flatten();
         let (mut left, mut is_too_long) = (count, false);
-        self.visit_pending(group, first, |id, pending| {
+        let list = |id: StreamId, pending: Pending| {
             let name = names.get(&pending.consumer).copied().unwrap_or_default();
-            if left == 0 || id > last || is_too_long {
+            if left == 0 || id > last {
                 return false;
             }
-            let is_meant = wanted.is_none_or(|wanted| wanted == name);
-            if is_meant && pending.idle_ms(now) >= idle_ms {
+            if pending.idle_ms(now) >= idle_ms {
                 push_element(answer, &id.to_bytes());
                 push_element(answer, name);
                 push_element(answer, &pending.idle_ms(now).to_le_bytes());
@@ -305,8 +347,15 @@ impl Segmented {
                 left -= 1;
             }
             is_too_long = answer.len() > super::ANSWER_BYTES_MAX;
-            true
-        });
+            left > 0 && !is_too_long
+        };
+        match (wanted, consumers.first()) {
+            (None, _) => self.visit_pending(group, first, list),
+            (Some(_), Some((_, one))) if count > 0 => {
+                self.visit_pending_for((group, one.number), (first, last), list);
+            }
+            (Some(_), _) => {}
+        }
         if is_too_long { Err(Status::Overflow) } else { Ok(()) }
     }
 
@@ -390,6 +439,8 @@ impl Segmented {
                 self.change_ledger([(group_name(name), None)].into());
                 self.remove_with(&group.prefix(CONSUMER));
                 self.remove_with(&group.prefix(PENDING));
+                self.tallies.remove_group(group.number);
+                self.review_tallies();
                 Ok(1)
             }
             (Action::AddConsumer, Some(group)) => {
@@ -415,7 +466,26 @@ impl Segmented {
     /// Changes records of the ledger, and returns how many of them there were.
     fn change_ledger(&mut self, changes: Changes) -> usize {
         let changes: Vec<_> = changes.into_iter().collect();
-        self.ledger_mut().edit_ordered(&changes)
+        let found = self.names.edit_ordered(&changes, |replaced| {
+            if let Some((holder, id)) = holding(replaced.name, replaced.rest) {
+                self.tallies.remove(holder, id);
+            }
+        });
+        self.tallies.add(changes.iter().filter_map(|(name, value)| holding(name, value.as_ref()?)));
+        self.review_tallies();
+        found
+    }
+
+    /// Adds a segment that another replica had at the end of the ledger.
+    pub(super) fn push_to_ledger(&mut self, segment: Segment) {
+        self.tallies.add(pending_in(Packed::of(segment.packed()).records(self.kind)));
+        self.ledger_mut().push_segment(segment);
+        self.review_tallies();
+    }
+
+    fn review_tallies(&mut self) {
+        let ledger = &self.names;
+        self.tallies.review(ledger.len(), || pending_in(ledger.ordered_from(&[PENDING])));
     }
 
     fn next_number(&mut self) -> u64 {
@@ -461,10 +531,9 @@ impl Segmented {
     fn remove_consumer(&mut self, group: Group, name: &[u8]) -> i64 {
         let Some(consumer) = self.consumer(group, name) else { return 0 };
         let mut changes = Changes::from([(group.consumer_name(name), None)]);
-        self.visit_pending(group, StreamId::MIN, |id, pending| {
-            if pending.consumer == consumer.number {
-                changes.insert(group.pending_name(id), None);
-            }
+        let all = (StreamId::MIN, StreamId::MAX);
+        self.visit_pending_for((group, consumer.number), all, |id, _| {
+            changes.insert(group.pending_name(id), None);
             true
         });
         self.change_ledger(changes) as i64 - 1
@@ -525,10 +594,7 @@ impl Segmented {
     ) {
         let (mut changes, mut left) = (Changes::new(), count);
         let Some(first) = after.next() else { return };
-        self.visit_pending(group, first, |id, pending| {
-            if pending.consumer != consumer {
-                return true;
-            }
+        self.visit_pending_for((group, consumer), (first, StreamId::MAX), |id, pending| {
             if let Some(record) = self.entry(id) {
                 if !push_if_fits(answer, &record) {
                     return false;

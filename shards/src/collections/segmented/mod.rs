@@ -18,6 +18,7 @@ mod groups;
 mod segment;
 mod sequence;
 mod stream;
+mod tallies;
 #[cfg(test)]
 mod tests;
 
@@ -34,7 +35,9 @@ use super::sorted_set::{Bound, bounds, compare, new_score, order, score_and_name
 use super::{ANSWER_BYTES_MAX, Becomes, Changed, Kind, check_length, chosen, list};
 use crate::random::SplitMix;
 use crate::reply::Status;
+use groups::pending_in;
 use sequence::{Arrangement, Place, SEGMENT_BYTES_MAX, Sequence};
+use tallies::Tallies;
 
 /// The longest collection that is packed into one piece, in bytes: passing by all of it takes about
 /// as long as what a segment needs.
@@ -50,6 +53,8 @@ pub(crate) struct Segmented {
     records: Sequence,
     /// For sorted sets the same records by name, and for [streams](stream) what is no entry.
     names: Sequence,
+    /// For streams, what is pending by consumers.
+    tallies: Tallies,
 }
 
 impl Segmented {
@@ -64,7 +69,7 @@ impl Segmented {
             _ => Arrangement::ByName(secret),
         };
         let (records, names) = (Sequence::new(kind, arrangement), Sequence::new(kind, names));
-        Segmented { kind, records, names }
+        Segmented { kind, records, names, tallies: Tallies::new() }
     }
 
     /// What a packed collection becomes.
@@ -146,6 +151,9 @@ impl Segmented {
 
     /// Adds a segment that another replica had there, behind those that came before it.
     pub fn push_segment(&mut self, segment: Segment, is_by_name: bool) {
+        if self.kind == Kind::Stream && is_by_name {
+            return self.push_to_ledger(segment);
+        }
         let sequence = if is_by_name { &mut self.names } else { &mut self.records };
         sequence.push_segment(segment);
     }
@@ -157,6 +165,9 @@ impl Segmented {
     pub fn check(&self) {
         self.records.check();
         self.names.check();
+        if self.kind == Kind::Stream {
+            self.tallies.check(pending_in(self.ledger().ordered_from(&[])));
+        }
         assert!(self.len() == 0 || self.is_consistent(), "the sequences have different members");
     }
 

@@ -46,11 +46,12 @@ const PLACES_AT_ONCE: usize = 256 << 10;
 const PAGE_BYTES_MAX: usize = 256 << 10;
 
 /// A packed collection, whose records are in the order of their names, with some changes. Returns
-/// how many of the names were there as well.
+/// how many of the names were there as well, and shows their records to `replaced`.
 fn merge(
     packed: Packed<'_>,
     kind: Kind,
     changes: &[(Vec<u8>, Option<Vec<u8>>)],
+    mut replaced: impl FnMut(Record<'_>),
 ) -> (Vec<u8>, usize) {
     let mut new = Vec::with_capacity(packed.body.len() + SEGMENT_BYTES_MAX);
     new.extend_from_slice(&[0; COUNT_BYTES]);
@@ -65,6 +66,7 @@ fn merge(
         copied = end;
         if let Some(record) = records.next_if(|record| record.name == &name[..]) {
             (copied, found) = (record.end, found + 1);
+            replaced(record);
         }
         if let Some(value) = value {
             push_element(&mut new, name);
@@ -346,13 +348,18 @@ impl Sequence {
 
     /// Lets a name have this value, where records stand in the order of their names.
     pub fn put_ordered(&mut self, name: &[u8], value: &[u8]) {
-        self.edit_ordered(&[(name.to_vec(), Some(value.to_vec()))]);
+        self.edit_ordered(&[(name.to_vec(), Some(value.to_vec()))], |_| {});
     }
 
     /// Lets names have other values, or none, where records stand in the order of their names. The
     /// changes are in that order, too, and name nothing twice. A segment is written once for all
-    /// that belongs there. Returns how many of the names there were.
-    pub fn edit_ordered(&mut self, changes: &[(Vec<u8>, Option<Vec<u8>>)]) -> usize {
+    /// that belongs there. Returns how many of the names there were, and shows their records to
+    /// `replaced`.
+    pub fn edit_ordered(
+        &mut self,
+        changes: &[(Vec<u8>, Option<Vec<u8>>)],
+        mut replaced: impl FnMut(Record<'_>),
+    ) -> usize {
         let (mut left, mut found) = (changes, 0);
         while let Some((first, _)) = left.first() {
             let place = self.place_where(|record| record.name <= &first[..]);
@@ -364,7 +371,7 @@ impl Sequence {
             let (here, others) = left.split_at(count.max(1));
             left = others;
             let packed = place.map_or(Packed::of(&[]), |place| self.packed(place));
-            let (new, known) = merge(packed, self.kind, here);
+            let (new, known) = merge(packed, self.kind, here, &mut replaced);
             found += known;
             let is_changed = known > 0 || here.iter().any(|(_, value)| value.is_some());
             match place {

@@ -270,7 +270,7 @@ impl Segmented {
         let ids = call.elements.flatten().filter_map(StreamId::from_bytes);
         let ids: BTreeSet<_> = ids.filter(|id| self.entry(*id).is_some()).collect();
         let removed: Vec<_> = ids.iter().map(|id| (id.to_bytes().to_vec(), None)).collect();
-        self.records.edit_ordered(&removed);
+        self.records.edit_ordered(&removed, |_| {});
         let head = self.head();
         if let Some(&last) = ids.last().filter(|last| **last > head.removed) {
             self.set_head(Head { removed: last, ..head });

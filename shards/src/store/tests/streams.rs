@@ -134,6 +134,31 @@ fn any_call(random: &mut Random, latest: u64) -> Vec<u8> {
     }
 }
 
+/// The elements of the answer to a question.
+fn ask(bench: &mut Bench, question: Call<'_>, elements: &[&[u8]]) -> Vec<Vec<u8>> {
+    let call = call(question, elements);
+    let answer = bench.read("stream", Operation::Ask { call: &call, peek: true }).value;
+    Elements::of(&answer.unwrap_or_default()).flatten().map(<[u8]>::to_vec).collect()
+}
+
+/// What is told of each consumer is its part of the list of all that is pending.
+fn check_consumers(bench: &mut Bench, random: &mut Random, latest: u64) {
+    let listing = |count| Call { numbers: [count, 0], ..of(Action::PendingEntries) };
+    let (first, last) = (StreamId::MIN.to_bytes(), StreamId::MAX.to_bytes());
+    for group in [&b"one"[..], b"other"] {
+        let all = ask(bench, listing(i64::MAX), &[group, &first, &last]);
+        for consumer in ask(bench, of(Action::Consumers), &[group]).chunks(3) {
+            let own = all.chunks(4).filter(|entry| entry[1] == consumer[0]);
+            assert_eq!(consumer[1], (own.clone().count() as u64).to_le_bytes());
+            let [from, to] = [1, 2].map(|times| id(random.below(times * latest), 0).to_bytes());
+            let count = 1 + random.below(100);
+            let expected = own.filter(|entry| (&from[..]..=&to[..]).contains(&&entry[0][..]));
+            let listed = ask(bench, listing(count as i64), &[group, &from, &to, &consumer[0]]);
+            assert!(listed.chunks(4).eq(expected.take(count as usize)), "{from:?} to {to:?}");
+        }
+    }
+}
+
 #[test]
 fn replicas_agree_on_streams_also_one_that_began_with_a_snapshot() {
     for seed in 0..20 {
@@ -159,8 +184,13 @@ fn replicas_agree_on_streams_also_one_that_began_with_a_snapshot() {
                 refused += 1;
             }
             assert_eq!(replica.store.digest(), bench.store.digest(), "seed {seed}, step {step}");
+            if step % 10 == 0 {
+                check_consumers(&mut bench, &mut random, now);
+                check_consumers(&mut replica, &mut random, now);
+            }
             if step % 500 == 99 {
                 bench.store.check();
+                replica.store.check();
                 let snapshot = bench.snapshot();
                 replica.store = Store::restore(&snapshot, settings(bytes_max)).expect("our own");
             }
