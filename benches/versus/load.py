@@ -57,12 +57,24 @@ def measure_filled(servers, options, *flags, warm_up_seconds=WARM_UP_SECONDS):
     """Figures of servers that run and hold all keys."""
     report_file = os.path.join(servers.directory, "report.json")
     before, disk_bytes_before = servers.cpu_seconds(), servers.disk_bytes()
+    ticks_before = machine_ticks()
     generate(servers, options, *flags, "--duration", f"{options.seconds}s",
              "--warmup", f"{warm_up_seconds}s", "--json", report_file)
     cpu = [after - before for before, after in zip(before, servers.cpu_seconds())]
+    stolen, ticks = (after - before for before, after in zip(ticks_before, machine_ticks()))
     servers.check_running()
     with open(report_file) as file:
-        return figures(json.load(file), cpu, servers.disk_bytes() - disk_bytes_before)
+        result = figures(json.load(file), cpu, servers.disk_bytes() - disk_bytes_before)
+    return {**result, "stolen_share": stolen / max(1, ticks)}
+
+
+def machine_ticks():
+    """For how long CPUs of this machine were ready while its host ran something else, and for how
+    long all of them have been there."""
+    with open("/proc/stat") as stat:
+        # The eighth is what was stolen, and those behind it are parts of others.
+        ticks = [int(field) for field in stat.readline().split()[1:9]]
+    return ticks[-1], sum(ticks)
 
 
 def figures(report, cpu, disk_bytes):
@@ -114,7 +126,8 @@ def alternate(label, names, starts, options, *flags):
 def tell(label, result):
     print(f"{label}: {result['throughput']:,.0f}/s p99 {result['p99_us']:.0f} us, servers "
           f"{result['server_cpu_us']:.2f} us/op, loadgen {result['loadgen_cpu_us']:.2f} us/op, "
-          f"errors {result['errors']}", file=sys.stderr, flush=True)
+          f"stolen {result['stolen_share']:.0%}, errors {result['errors']}",
+          file=sys.stderr, flush=True)
 
 
 def closed_loop(operation, reads, names, pipeline, starts, options):

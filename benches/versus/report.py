@@ -8,7 +8,7 @@ import statistics
 
 SUMMARIZED = ["throughput", "p50_us", "p99_us", "p999_us", "reads_p99_us", "writes_p99_us",
               "server_cpu_us", "busiest_server_cpu_us", "disk_bytes", "loadgen_cpu_us",
-              "late_share"]
+              "late_share", "stolen_share"]
 # The load generator's own part of latencies and the rest, where it was asked to tell them apart.
 PARTS = ["own_p50", "own_p99", "rest_p50", "rest_p99"]
 
@@ -78,14 +78,15 @@ def table(columns, rows):
 def operations_table(rows):
     columns = ["operation", "pipeline", "contestant", "ops/s (median)", "spread", "ratio", "p99 ms",
                "server CPU µs/op", "CPU ratio", "CPU over echo", "busiest server CPU µs/op",
-               "disk bytes/op", "loadgen CPU µs/op", "errors"]
+               "disk bytes/op", "loadgen CPU µs/op", "stolen %", "errors"]
     return table(columns, [[
         row["operation"], str(row["pipeline"]), row["contestant"], f"{row['throughput']:,.0f}",
         f"{row['throughput_low']:,.0f} – {row['throughput_high']:,.0f}", ratio(row, "ratio"),
         decimal(row["p99_us"], 1000), decimal(row["server_cpu_us"]), ratio(row, "server_cpu_ratio"),
         ratio(row, "server_cpu_over_echo") if "server_cpu_over_echo" in row else "–",
         decimal(row["busiest_server_cpu_us"]), f"{row['disk_bytes']:,.0f}",
-        decimal(row["loadgen_cpu_us"]), str(row["errors"])] for row in rows])
+        decimal(row["loadgen_cpu_us"]), decimal(row["stolen_share"], 0.01),
+        str(row["errors"])] for row in rows])
 
 
 def quantile(row, name):
@@ -96,14 +97,15 @@ def quantile(row, name):
 def open_loop_table(rows):
     columns = ["open loop, ops/s", "contestant", "peak ops/s", "answered ops/s", "p50 ms", "ratio",
                "p99 ms", "ratio", "of reads", "of writes", "p99.9 ms", "ratio", "server CPU µs/op",
-               "CPU ratio", "sent late %", "errors"]
+               "CPU ratio", "sent late %", "stolen %", "errors"]
     return table(columns, [[
         f"{row['rate']:,}", row["contestant"], f"{row['peak']:,.0f}" if row["peak"] else "–",
         f"{row['throughput']:,.0f}", *quantile(row, "p50"), *quantile(row, "p99"),
         decimal(row["reads_p99_us"], 1000), decimal(row["writes_p99_us"], 1000),
         *quantile(row, "p999"),
         decimal(row["server_cpu_us"]), ratio(row, "server_cpu_ratio"),
-        decimal(row["late_share"], 0.01), str(row["errors"])] for row in rows])
+        decimal(row["late_share"], 0.01), decimal(row["stolen_share"], 0.01),
+        str(row["errors"])] for row in rows])
 
 
 def parts_table(rows):
