@@ -1,9 +1,10 @@
 //! Links between cores of different nodes: the greeting, and the frames behind it.
 //!
-//! A link is one TCP connection per direction and lane, opened by the core that has frames to
-//! send. It greets with a [`Hello`]; the other side answers with a [`HelloReply`]; from then on
-//! frames flow one way and nothing flows back. One direction per connection keeps the two sides
-//! from racing for a shared one, and lets a lane be slow without holding up the other.
+//! A link is one TCP connection for the turn lane in both directions, opened by the core of the
+//! node with the lower id, and one for the bulk of each direction, opened by who has some to send.
+//! The opener greets with a [`Hello`]; the other side answers with a [`HelloReply`]; then frames
+//! follow. A greeting for the turn lane by the node with the higher id is an invitation, which ends
+//! with its answer. Connections of their own let bulk be slow without holding up the rest.
 //!
 //! ```text
 //! greeting  magic "CRCL", version (2 bytes), kind (2), length (4), CRC32C of the message (4),
@@ -34,7 +35,7 @@ mod wire {
 pub const MAGIC: [u8; 4] = *b"CRCL";
 /// Version of the greeting, of the frames, and of what the engine puts into them. Nodes of
 /// different versions refuse each other.
-pub const VERSION: u16 = 10;
+pub const VERSION: u16 = 11;
 /// Longest message of a greeting in bytes. A hello of a hundred members has some 600.
 pub const MESSAGE_BYTES_MAX: usize = 4_096;
 /// Bytes of a greeting before its message.
@@ -117,7 +118,7 @@ pub struct Settings {
     pub durability: Durability,
 }
 
-/// The first message of a link, from the core that opened it.
+/// The first message of a connection, from the core that opened it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
     /// The cluster settings of the sender.
@@ -175,7 +176,7 @@ impl Acceptance {
 /// The answer to a [`Hello`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HelloReply {
-    /// Frames may follow.
+    /// Frames may follow, unless it was an invitation.
     Accepted(Acceptance),
     /// The connection is closed, for this reason.
     Refused(String),

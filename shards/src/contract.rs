@@ -9,7 +9,8 @@
 //! What a driver must keep:
 //! - Disk operations complete in the order they were given, each once, as [`Input::Disk`].
 //! - Frames of one link arrive in the order they were sent, whole, or not at all. A link that
-//!   lost a frame is reported down before a later frame is sent on it.
+//!   lost a frame, in whichever direction, is reported down at both ends, and at each before it is
+//!   up again there. That is how a core learns that outcomes were lost which it waits for.
 //! - The clock of [`Now`] never goes back.
 //! - After a `step`, all outputs are drained before the next one is of use: they are appended to.
 
@@ -180,7 +181,7 @@ pub enum Input<'a> {
         /// Its bytes.
         bytes: Bytes,
     },
-    /// The link *to* a core of another node is up. Frames for it are sent from now on. Links
+    /// The link to a core of another node is up. Frames for it are sent from now on. Links
     /// between the cores of one node are always up.
     LinkUp {
         /// The other end.
@@ -188,7 +189,7 @@ pub enum Input<'a> {
         /// Number of cores the other node says it has.
         cores: u16,
     },
-    /// The link *to* a core of another node is gone, with what was under way on it; or the other
+    /// The link to a core of another node is gone, with what was under way on it; or the other
     /// end has restarted, so that it never will answer what it was asked.
     LinkDown {
         /// The other end.

@@ -430,10 +430,6 @@ impl Core {
                         self.draining_since.push((from.node, self.ticks));
                     }
                 }
-                Message::RepliesLost => {
-                    self.router.link_down(from, &mut self.verdicts);
-                    self.deliver_verdicts(outputs);
-                }
                 Message::Question(shard, question) => {
                     self.reads_asked += 1;
                     if let Some(replica) = self.replica_mut(shard) {

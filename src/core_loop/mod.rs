@@ -50,7 +50,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use proto::notes::is_note;
-use proto::peer::Acceptance;
 use shards::contract::{AdminCommand, CoreConfig, Input, Outputs};
 use shards::engine::Core;
 use shards::ids::{Address, NodeId};
@@ -316,14 +315,24 @@ impl Shared {
         self.stopping.get()
     }
 
-    /// Tells the engine that the link to `to` is up, with `stream` for its turn lane. Returns the
-    /// serial number of this life of the link.
-    pub fn link_up(self: &Rc<Self>, to: Address, stream: &Rc<Stream>, peer: Acceptance) -> u64 {
-        self.core_count_learned(to.node, peer.cores);
+    /// Tells the engine that the link to `to` is up, with `stream` for its turn lane, and before
+    /// that of the end of a link that it replaces. The other node has so many `cores` in its life
+    /// of this `incarnation`. Returns the serial number of this life of the link.
+    pub fn link_up(
+        self: &Rc<Self>,
+        to: Address,
+        stream: &Rc<Stream>,
+        cores: u16,
+        incarnation: u64,
+    ) -> u64 {
+        if self.link_down(to, None) {
+            tracing::info!(peer = %to, "the peer has given the link up, and calls anew");
+        }
+        self.core_count_learned(to.node, cores);
         let mut state = self.state.borrow_mut();
-        let serial = state.peers.set_up(to, stream.clone(), peer.incarnation);
+        let serial = state.peers.set_up(to, stream.clone(), incarnation);
         state.begin_input();
-        state.step(Input::LinkUp { to, cores: peer.cores });
+        state.step(Input::LinkUp { to, cores });
         self.turn.raise();
         serial
     }

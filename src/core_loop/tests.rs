@@ -1,5 +1,7 @@
 //! Cores with real sockets: what clients see of connections, and what nodes see of each other.
 
+mod links;
+
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpStream};
 use std::rc::Rc;
@@ -611,63 +613,6 @@ fn strangers_on_the_peer_port_are_closed() {
     let _ = stream.read_to_end(&mut rest);
     assert!(rest.is_empty());
     exchange(&mut node.connect(), b"PING\r\n", b"+PONG\r\n");
-}
-
-fn three_nodes(cores: u16) -> (Plan, Vec<Option<TestNode>>) {
-    let plan = Plan { nodes: 3, cores, peer_port: free_peer_port(), ..Plan::single() };
-    let nodes = (1..=3).map(|node| Some(plan.start(node))).collect();
-    (plan, nodes)
-}
-
-#[test]
-fn nodes_link_up_and_serve_each_others_keys() {
-    let (_, nodes) = three_nodes(2);
-    let mut streams: Vec<_> = nodes.iter().flatten().map(TestNode::connect).collect();
-    for number in 0..100 {
-        let (key, value) = (format!("key{number}"), number.to_string());
-        exchange(&mut streams[number % 3], &set(&key, &value), b"+OK\r\n");
-        exchange(&mut streams[(number + 1) % 3], &get(&key), &bulk(&value));
-    }
-    for node in nodes.iter().flatten() {
-        for core in 0..2 {
-            wait_until("all links are up", || node.report(core).counters.peer_links == 4);
-        }
-    }
-}
-
-#[test]
-fn a_node_that_comes_back_in_a_new_life_is_linked_again() {
-    let (plan, mut nodes) = three_nodes(1);
-    let mut stream = nodes[0].as_ref().expect("node 1").connect();
-    for number in 0..50 {
-        exchange(&mut stream, &set(&format!("key{number}"), "before"), b"+OK\r\n");
-    }
-    for _ in 0..2 {
-        nodes[1].take().expect("node 2").stop();
-        for number in 0..50 {
-            exchange(&mut stream, &get(&format!("key{number}")), &bulk("before"));
-        }
-        nodes[1] = Some(plan.start(2));
-        let second = nodes[1].as_ref().expect("node 2");
-        wait_until("node 2 is linked", || second.report(0).counters.peer_links == 2);
-        let mut through_second = second.connect();
-        for number in 0..50 {
-            exchange(&mut through_second, &get(&format!("key{number}")), &bulk("before"));
-        }
-    }
-}
-
-#[test]
-fn nodes_with_other_settings_stay_apart() {
-    let plan = Plan { nodes: 3, peer_port: free_peer_port(), ..Plan::single() };
-    let first = plan.start(1);
-    let _second = plan.start(2);
-    let stranger = Plan { shards: 9, ..plan.clone() }.start(3);
-    wait_until("the first two are linked", || first.report(0).counters.peer_links == 1);
-    wait_until("frames flow", || first.report(0).counters.peer_frames_in > 10);
-    assert_eq!(stranger.report(0).counters.peer_links, 0);
-    assert_eq!(stranger.report(0).counters.peer_frames_in, 0);
-    assert_eq!(first.report(0).counters.peer_links, 1);
 }
 
 /// A connection that a core without tasks has taken in, and its other end.

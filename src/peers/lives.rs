@@ -30,6 +30,9 @@ pub enum Unwelcome {
     /// Nobody was met at the address of the node.
     #[error("the node does not answer at its address")]
     Unreachable,
+    /// It opens a connection for the bulk of a link that is not up.
+    #[error("the link that this connection belongs to has ended")]
+    Unlinked,
 }
 
 impl Lives {

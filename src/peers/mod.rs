@@ -1,27 +1,30 @@
 //! The links between the nodes.
 //!
-//! Every core keeps one link to every core of every other node. Whoever sends opens the
-//! connection, one per lane, and only frames of the opener travel on it; what the other core has
-//! to say comes on a connection of its own. So a connection carries the frames of one sender to
-//! one receiver in order, and its end is the end of the link ([`outbound`]). The accepting side
-//! ([`inbound`]) checks who greets and keeps frames of an earlier life of a node out.
+//! Every core keeps one link to every core of every other node. Its turn lane is one connection for
+//! both directions, so that what one core says carries TCP's acknowledgement of what it has heard
+//! (ADR 40). The core of the node with the lower id *calls*: it opens that connection
+//! ([`outbound`]). The other one checks who greets ([`inbound`]).
 //!
-//! The connection of the bulk lane is opened when the first bulk frame wants to be sent. If either
-//! connection of a link ends, the whole link is down and the engine is told; both lanes start anew.
+//! The bulk lane has a connection for each direction, which is opened by who has the first frame
+//! for it. If a connection ends that frames are sent on, the whole link is down at both ends and
+//! their engines are told; both lanes start anew.
 //!
 //! A node is told apart from its earlier lives by its incarnation, a random number. The current one
 //! is the latest that was *met*: that answered at the node's address. Those it replaced are never
-//! accepted again, and who greets in a life that was not met is not heard before it is. Otherwise
-//! a process that was started by mistake with the id of another one would take its place.
+//! accepted again, and who calls is not answered before it was met in that life, at its own port.
+//! Otherwise a process that was started by mistake with the id of another one would take its place.
+//! So the core that is called *invites* while it has no link: it greets the caller at its address,
+//! and hangs up after the answer.
 //!
-//! Invariants: a frame is passed on only from the newest connection of its sender and lane, and
-//! only in the sender's current life. The engine hears of a link's end before a later frame is
-//! sent on it.
+//! Invariants: a frame is passed on only from a connection of the link that is up, and so only in
+//! the sender's current life. The engine hears of a link's end before a frame of the next link is
+//! sent or passed on.
 
 pub mod inbound;
 pub mod lives;
 pub mod long_frame;
 pub mod outbound;
+pub mod reader;
 pub mod writer;
 
 #[cfg(test)]
@@ -70,9 +73,13 @@ struct Link {
     /// Counts the connections made, so that what belongs to an earlier one leaves this one alone.
     serial: u64,
     standing: Option<Standing>,
-    /// Whether it goes without encryption, because the other node may not know of any yet.
+    /// The life in which the other core has answered the latest attempt to connect, if it has.
+    reached: Option<u64>,
+    /// Whether connections are opened without encryption, because the other node may not know of
+    /// any yet.
     is_plain: bool,
-    /// Raised when the other node has shown that it is there, so that a pause ends early.
+    /// Raised when the other node has shown that it is there, so that a pause ends early, and when
+    /// the link comes up or goes down.
     nudge: Rc<Signal>,
 }
 
@@ -82,6 +89,21 @@ struct Standing {
     incarnation: u64,
     turn: Writer,
     bulk: Option<Writer>,
+    /// The connection that the other core has opened for its bulk.
+    incoming_bulk: Option<Rc<Stream>>,
+}
+
+impl Standing {
+    /// Ends all its connections, which wakes whoever waits on them.
+    fn end(self) {
+        self.turn.shutdown();
+        if let Some(bulk) = self.bulk {
+            bulk.shutdown();
+        }
+        if let Some(stream) = self.incoming_bulk {
+            stream.shutdown(Shutdown::Both);
+        }
+    }
 }
 
 /// What has to be done so that bytes which found no room are sent after all.
@@ -119,22 +141,13 @@ pub enum Sent {
     Broken(&'static str),
 }
 
-/// A connection that a peer opened.
-#[derive(Debug)]
-struct Opened {
-    serial: u64,
-    incarnation: u64,
-    stream: Rc<Stream>,
-}
-
-/// All links of a core, in both directions.
+/// All links of a core.
 #[derive(Debug)]
 pub struct Peers {
     config: PeerConfig,
     links: BTreeMap<Address, Link>,
     cores: BTreeMap<NodeId, u16>,
     lives: BTreeMap<NodeId, Lives>,
-    opened: BTreeMap<(Address, Lane), Opened>,
     serials: u64,
 }
 
@@ -146,7 +159,6 @@ impl Peers {
             links: BTreeMap::new(),
             cores: BTreeMap::new(),
             lives: BTreeMap::new(),
-            opened: BTreeMap::new(),
             serials: 0,
         }
     }
@@ -160,6 +172,11 @@ impl Peers {
     pub fn address(&self, to: Address) -> Option<SocketAddr> {
         let (_, host) = self.config.hosts.iter().find(|(node, _)| *node == to.node)?;
         Some(SocketAddr::new(*host, self.config.port_base.checked_add(to.core.0)?))
+    }
+
+    /// Whether this core opens the turn lane of its links to `node`.
+    pub fn calls(&self, node: NodeId) -> bool {
+        self.config.here.node < node
     }
 
     /// Notes how many cores a node has, and returns those that have no link yet.
@@ -180,12 +197,12 @@ impl Peers {
         self.links.contains_key(&to)
     }
 
-    /// Raised when the node of `to` has shown that it is there.
-    pub fn nudge_of(&mut self, to: Address) -> Option<Rc<Signal>> {
+    /// Raised when the node of `to` has shown that it is there, or the link has changed.
+    pub fn nudge_of(&self, to: Address) -> Option<Rc<Signal>> {
         Some(self.links.get(&to)?.nudge.clone())
     }
 
-    /// Whether the link to `to` goes without encryption.
+    /// Whether connections to `to` are opened without encryption.
     pub fn is_plain(&self, to: Address) -> bool {
         self.links.get(&to).is_some_and(|link| link.is_plain)
     }
@@ -201,6 +218,11 @@ impl Peers {
     pub fn nudge(&self, node: NodeId) {
         let to_node = self.links.iter().filter(|(to, _)| to.node == node);
         to_node.for_each(|(_, link)| link.nudge.raise());
+    }
+
+    /// The life of the other node in which the link to `to` is up, if it is.
+    pub fn linked_life(&self, to: Address) -> Option<u64> {
+        Some(self.links.get(&to)?.standing.as_ref()?.incarnation)
     }
 
     /// Whether any link to `node` is up.
@@ -244,7 +266,9 @@ impl Peers {
         self.serials += 1;
         let link = self.links.entry(to).or_default();
         link.serial = self.serials;
-        let standing = Standing { incarnation, turn: Writer::new(stream), bulk: None };
+        link.nudge.raise();
+        let turn = Writer::new(stream);
+        let standing = Standing { incarnation, turn, bulk: None, incoming_bulk: None };
         let earlier = link.standing.replace(standing);
         assert!(earlier.is_none(), "the link to {to} came up twice");
         self.serials
@@ -265,10 +289,8 @@ impl Peers {
             return false;
         }
         let Some(standing) = link.standing.take() else { return false };
-        standing.turn.shutdown();
-        if let Some(bulk) = standing.bulk {
-            bulk.shutdown();
-        }
+        standing.end();
+        link.nudge.raise();
         true
     }
 
@@ -302,7 +324,7 @@ impl Peers {
 
     /// The stream of a lane, to wait for room on.
     pub fn stream(&mut self, pending: Pending) -> Option<Rc<Stream>> {
-        self.writer(pending)?.stream()
+        self.writer(pending)?.stream().cloned()
     }
 
     fn writer(&mut self, pending: Pending) -> Option<&mut Writer> {
@@ -330,8 +352,25 @@ impl Peers {
         if self.is_linked(node) { Err(Unwelcome::Impostor(node)) } else { Ok(false) }
     }
 
+    /// Notes how an attempt to connect to `to` has ended: in which life it answered, if at all.
+    pub fn note_reached(&mut self, to: Address, incarnation: Option<u64>) {
+        if let Some(link) = self.links.get_mut(&to) {
+            link.reached = incarnation;
+        }
+    }
+
+    /// Whether `to` has answered the latest attempt to connect, in this life. A link to a core that
+    /// cannot be reached would break with its first bulk, again and again.
+    ///
+    /// # Errors
+    /// As [`has_met`](Self::has_met).
+    pub fn has_reached(&self, to: Address, incarnation: u64) -> Result<bool, Unwelcome> {
+        let reached = self.links.get(&to).and_then(|link| link.reached);
+        Ok(self.has_met(to.node, incarnation)? && reached == Some(incarnation))
+    }
+
     /// Notes in which life a node answered at its address, and returns the links that led to an
-    /// earlier one. The connections that an earlier one opened are closed.
+    /// earlier one.
     ///
     /// # Errors
     /// If this life was replaced by a later one before.
@@ -339,13 +378,6 @@ impl Peers {
         if !self.lives.entry(node).or_default().meet(incarnation)? {
             return Ok(Vec::new());
         }
-        self.opened.retain(|(from, _), opened| {
-            let stays = from.node != node || opened.incarnation == incarnation;
-            if !stays {
-                opened.stream.shutdown(Shutdown::Both);
-            }
-            stays
-        });
         let outlived = |(&to, link): (&Address, &Link)| {
             let other = link.standing.as_ref()?.incarnation != incarnation;
             (to.node == node && other).then_some(to)
@@ -353,53 +385,30 @@ impl Peers {
         Ok(self.links.iter().filter_map(outlived).collect())
     }
 
-    /// Takes a connection in that a peer opened, in place of the one it opened before. One of the
-    /// turn lane begins a new link: what is left on the bulk lane of the former is not taken any
-    /// more, as it may be older than what comes now. Returns the serial number.
-    pub fn admit(
-        &mut self,
-        from: Address,
-        lane: Lane,
-        incarnation: u64,
-        stream: Rc<Stream>,
-    ) -> u64 {
-        self.serials += 1;
-        let opened = Opened { serial: self.serials, incarnation, stream };
-        let earlier = self.opened.insert((from, lane), opened);
-        let bulk = if lane == Lane::Turn { self.opened.remove(&(from, Lane::Bulk)) } else { None };
-        for ended in earlier.into_iter().chain(bulk) {
-            ended.stream.shutdown(Shutdown::Both);
+    /// Takes the connection in that `from` has opened for its bulk, in place of an earlier one. It
+    /// ends with the link that is up now: what is left on it may be older than what comes on the
+    /// next link. Without a link it is not taken, and nothing is received from it.
+    pub fn admit_bulk(&mut self, from: Address, stream: Rc<Stream>) {
+        let standing = self.links.get_mut(&from).and_then(|link| link.standing.as_mut());
+        if let Some(earlier) = standing.and_then(|standing| standing.incoming_bulk.replace(stream))
+        {
+            earlier.shutdown(Shutdown::Both);
         }
-        self.serials
     }
 
-    /// Whether a connection is still the newest of its sender and lane.
-    pub fn is_current(&self, from: Address, lane: Lane, serial: u64) -> bool {
-        self.opened.get(&(from, lane)).is_some_and(|opened| opened.serial == serial)
-    }
-
-    /// Forgets a connection that has ended.
-    pub fn dismiss(&mut self, from: Address, lane: Lane, serial: u64) {
-        if self.is_current(from, lane, serial) {
-            self.opened.remove(&(from, lane));
-        }
+    /// Whether what comes on `stream` counts: it belongs to the link to `from` that is up.
+    pub fn listens_to(&self, from: Address, stream: &Rc<Stream>) -> bool {
+        let standing = self.links.get(&from).and_then(|link| link.standing.as_ref());
+        standing.is_some_and(|standing| {
+            let streams = [standing.turn.stream(), standing.incoming_bulk.as_ref()];
+            streams.into_iter().flatten().any(|own| Rc::ptr_eq(own, stream))
+        })
     }
 
     /// Ends everything, because the node stops.
     pub fn stop(&mut self) {
-        for link in self.links.values_mut() {
-            if let Some(standing) = link.standing.take() {
-                standing.turn.shutdown();
-                if let Some(bulk) = standing.bulk {
-                    bulk.shutdown();
-                }
-            }
-        }
-        self.links.clear();
-        for opened in self.opened.values() {
-            opened.stream.shutdown(Shutdown::Both);
-        }
-        self.opened.clear();
+        let links = std::mem::take(&mut self.links);
+        links.into_values().filter_map(|link| link.standing).for_each(Standing::end);
     }
 }
 
@@ -418,13 +427,5 @@ pub fn wire_lane(lane: Lane) -> proto::peer::Lane {
     match lane {
         Lane::Turn => proto::peer::Lane::Turn,
         Lane::Bulk => proto::peer::Lane::Bulk,
-    }
-}
-
-/// A lane from the handshake.
-pub fn lane(lane: proto::peer::Lane) -> Lane {
-    match lane {
-        proto::peer::Lane::Turn => Lane::Turn,
-        proto::peer::Lane::Bulk => Lane::Bulk,
     }
 }

@@ -1,23 +1,26 @@
 //! Opening links and keeping them open: one task per core of every other node.
 //!
-//! A task connects, greets, hands the connection over to [`Peers`](super::Peers) and waits for its
-//! end; nothing but that end ever comes in on a connection that this side opened. Then it starts
-//! again, after a pause that grows from 50 ms to a second and ends early when the other node
-//! greets. Every step has a deadline. What stands in the way for longer than a start takes is
-//! logged once, and again when the reason changes.
+//! Where this core calls, the task connects, greets, hands the connection over to
+//! [`Peers`](super::Peers) and receives from it until it ends. Where it is called, the task invites
+//! and waits for the end of the link that comes of it. Then it starts again, after a pause that
+//! grows from 50 ms to a second and ends early when the other node greets. Every step has a
+//! deadline. What stands in the way for longer than a start takes is logged once, and again when
+//! the reason changes.
 
 use std::io;
 use std::mem::MaybeUninit;
 use std::rc::Rc;
 use std::time::Duration;
 
-use proto::peer::{Acceptance, Hello, HelloReply, Parsed};
+use proto::peer::{Acceptance, GREETING_HEADER_BYTES, Hello, HelloReply, Parsed};
 use shards::contract::Lane;
 use shards::ids::Address;
 
+use super::inbound::MEETING_DEADLINE;
+use super::reader::read_turn_lane;
 use super::writer::Written;
 use super::{Need, Pending, SILENCE_DEADLINE, address};
-use crate::core_loop::Shared;
+use crate::core_loop::{Shared, Signal};
 use crate::net::protection;
 use crate::net::runtime::{spawn, yield_now};
 use crate::net::stream::{Stream, Transfer, Transport, received};
@@ -26,8 +29,10 @@ use crate::startup;
 
 /// How long a connection may take to be made.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(1);
-/// How long the answer to a greeting may take.
-const GREETING_DEADLINE: Duration = Duration::from_secs(2);
+/// How long the answer to a greeting may take. Who is called may have to meet this node first.
+const GREETING_DEADLINE: Duration = MEETING_DEADLINE.saturating_add(Duration::from_secs(1));
+/// How long the call may take that an invitation was accepted for.
+const CALL_DEADLINE: Duration = Duration::from_secs(2);
 /// How long there may be no room in a connection, and how long that for bulk may stand still. The
 /// kernels at both ends tell of room only when a good part of their buffers is free again, which is
 /// megabytes, and on a slow link, or with a slow peer, that takes long. A peer that is gone shows
@@ -47,6 +52,8 @@ enum OpenError {
     Io(#[from] io::Error),
     #[error("the peer did not answer the greeting in time")]
     Silent,
+    #[error("the peer answers, and does not reach this node at its address")]
+    NoCall,
     #[error("the peer refuses this node: {0}")]
     Refused(String),
     #[error("the peer does not speak the protocol: {0}")]
@@ -63,54 +70,102 @@ enum OpenError {
     ByTlsOnly,
 }
 
-/// Keeps the link to `to` open until the node stops, or until `to` turns out not to exist.
-pub async fn keep_link(shared: Rc<Shared>, to: Address) {
-    let mut pause = PAUSE_MIN;
-    // One for each way, with encryption and without, which may be tried in turn.
-    let mut complaints = [String::new(), String::new()];
-    while !shared.is_stopping() && shared.state.borrow_mut().peers.is_wanted(to) {
-        match open(&shared, to, Lane::Turn).await {
-            Ok((stream, acceptance)) => {
-                if complaints.iter().any(|complaint| !complaint.is_empty()) {
-                    tracing::info!(peer = %to, "connected to the peer");
-                    complaints = Default::default();
-                }
-                pause = PAUSE_MIN;
-                let serial = shared.link_up(to, &stream, acceptance);
-                let reason = wait_for_end(&stream).await;
-                if shared.link_down(to, Some(serial)) && !shared.is_stopping() {
-                    tracing::info!(peer = %to, %reason, "the link to the peer ended");
-                }
-            }
-            Err(error) => {
-                let certificates = shared.certificates.as_ref();
-                let peers = &mut shared.state.borrow_mut().peers;
-                let complaint = &mut complaints[usize::from(peers.is_plain(to))];
-                if certificates.is_some_and(|certificates| certificates.are_optional) {
-                    peers.try_other_way(to);
-                }
-                let text = error.to_string();
-                // Nodes that start together do not find each other at once.
-                if pause == PAUSE_MAX && text != *complaint && !shared.is_stopping() {
-                    match error {
-                        OpenError::NoAddress(_) | OpenError::Io(_) | OpenError::Silent => {
-                            tracing::info!(peer = %to, %error, "no link to the peer");
-                        }
-                        // Somebody is there: that does not pass by itself.
-                        _ => tracing::warn!(peer = %to, %error, "no link to the peer"),
-                    }
-                    *complaint = text;
-                }
-            }
+/// The attempts to have a link since it was up last.
+struct Attempts {
+    to: Address,
+    pause: Duration,
+    /// What was logged for each way, with encryption and without, which may be tried in turn.
+    complaints: [String; 2],
+}
+
+impl Attempts {
+    fn succeeded(&mut self) {
+        if self.complaints.iter().any(|complaint| !complaint.is_empty()) {
+            tracing::info!(peer = %self.to, "connected to the peer");
+            self.complaints = Default::default();
         }
-        let nudge = shared.state.borrow_mut().peers.nudge_of(to);
-        let Some(nudge) = nudge else { return };
-        // Two nodes that break each other's links must not drive each other on without a pause.
-        sleep(PAUSE_MIN).await;
-        if with_deadline(pause - PAUSE_MIN, nudge.wait()).await.is_none() {
-            pause = (pause * 2).min(PAUSE_MAX);
+        self.pause = PAUSE_MIN;
+    }
+
+    fn failed(&mut self, shared: &Shared, error: &OpenError) {
+        let (to, peers) = (self.to, &mut shared.state.borrow_mut().peers);
+        // The call has come while the invitation was under way: the way that was tried has worked.
+        if peers.linked_life(to).is_some() {
+            return;
+        }
+        let complaint = &mut self.complaints[usize::from(peers.is_plain(to))];
+        if shared.certificates.as_ref().is_some_and(|certificates| certificates.are_optional) {
+            peers.try_other_way(to);
+        }
+        let text = error.to_string();
+        // Nodes that start together do not find each other at once.
+        if self.pause == PAUSE_MAX && text != *complaint && !shared.is_stopping() {
+            match error {
+                OpenError::NoAddress(_) | OpenError::Io(_) | OpenError::Silent => {
+                    tracing::info!(peer = %to, %error, "no link to the peer");
+                }
+                // Somebody is there: that does not pass by itself.
+                _ => tracing::warn!(peer = %to, %error, "no link to the peer"),
+            }
+            *complaint = text;
         }
     }
+
+    async fn pause(&mut self, nudge: &Signal) {
+        // Two nodes that break each other's links must not drive each other on without a pause.
+        sleep(PAUSE_MIN).await;
+        if with_deadline(self.pause - PAUSE_MIN, nudge.wait()).await.is_none() {
+            self.pause = (self.pause * 2).min(PAUSE_MAX);
+        }
+    }
+}
+
+/// Keeps the link to `to` open until the node stops, or until `to` turns out not to exist.
+pub async fn keep_link(shared: Rc<Shared>, to: Address) {
+    let Some(nudge) = shared.state.borrow().peers.nudge_of(to) else { return };
+    let calls = shared.state.borrow().peers.calls(to.node);
+    let mut attempts = Attempts { to, pause: PAUSE_MIN, complaints: Default::default() };
+    while !shared.is_stopping() && shared.state.borrow_mut().peers.is_wanted(to) {
+        let outcome = match calls {
+            true => call(&shared, &mut attempts).await,
+            false => be_called(&shared, &mut attempts, &nudge).await,
+        };
+        if let Err(error) = outcome {
+            attempts.failed(&shared, &error);
+        }
+        attempts.pause(&nudge).await;
+    }
+}
+
+/// Opens the turn lane, and receives from it until the link ends.
+async fn call(shared: &Rc<Shared>, attempts: &mut Attempts) -> Result<(), OpenError> {
+    let to = attempts.to;
+    let (stream, acceptance) = open(shared, to, Lane::Turn).await?;
+    attempts.succeeded();
+    let serial = shared.link_up(to, &stream, acceptance.cores, acceptance.incarnation);
+    read_turn_lane(shared, to, &stream, serial).await;
+    Ok(())
+}
+
+/// Invites the other core unless it has called already, and waits for the end of the link. It also
+/// returns if the other node greets and no link comes of it: that may be a life to be met.
+async fn be_called(
+    shared: &Rc<Shared>,
+    attempts: &mut Attempts,
+    nudge: &Signal,
+) -> Result<(), OpenError> {
+    let to = attempts.to;
+    let is_up = || shared.state.borrow().peers.linked_life(to).is_some();
+    if !is_up() {
+        let (_, acceptance) = open(shared, to, Lane::Turn).await?;
+        shared.core_count_learned(to.node, acceptance.cores);
+        with_deadline(CALL_DEADLINE, nudge.wait()).await.ok_or(OpenError::NoCall)?;
+    }
+    while is_up() {
+        attempts.succeeded();
+        nudge.wait().await;
+    }
+    Ok(())
 }
 
 /// Sees to bytes that were not sent at once: waits for what they need, or opens their connection.
@@ -155,9 +210,10 @@ async fn write_on(shared: &Rc<Shared>, pending: Pending) -> Result<(), &'static 
 }
 
 async fn open_bulk(shared: &Rc<Shared>, pending: Pending) -> Result<(), &'static str> {
-    let Ok((stream, _)) = open(shared, pending.to, Lane::Bulk).await else {
-        return Err("the connection for bulk could not be made");
-    };
+    let (stream, _) = open(shared, pending.to, Lane::Bulk).await.map_err(|error| {
+        tracing::info!(peer = %pending.to, %error, "no connection for bulk");
+        "the connection for bulk could not be made"
+    })?;
     let installed =
         shared.state.borrow_mut().peers.set_bulk(pending.to, pending.serial, stream.clone());
     if installed.is_none() {
@@ -174,7 +230,19 @@ async fn watch_bulk(shared: Rc<Shared>, stream: Rc<Stream>, pending: Pending) {
     }
 }
 
+/// Connects and greets, and notes whether `to` can be reached.
 async fn open(
+    shared: &Rc<Shared>,
+    to: Address,
+    lane: Lane,
+) -> Result<(Rc<Stream>, Acceptance), OpenError> {
+    let opened = connect_and_greet(shared, to, lane).await;
+    let incarnation = opened.as_ref().ok().map(|(_, acceptance)| acceptance.incarnation);
+    shared.state.borrow_mut().peers.note_reached(to, incarnation);
+    opened
+}
+
+async fn connect_and_greet(
     shared: &Rc<Shared>,
     to: Address,
     lane: Lane,
@@ -237,27 +305,34 @@ async fn greet(stream: &Stream, hello: &Hello) -> Result<HelloReply, OpenError> 
     reply.unwrap_or(Err(OpenError::Silent))
 }
 
+/// Receives the answer and not a byte more: frames may follow it.
 async fn receive_reply(stream: &Stream) -> Result<HelloReply, OpenError> {
     let mut bytes = Vec::new();
     loop {
-        if bytes.starts_with(protection::REFUSAL) {
+        if bytes.starts_with(&protection::REFUSAL[..GREETING_HEADER_BYTES]) {
             return Err(OpenError::ByTlsOnly);
         }
         match HelloReply::parse(&bytes)? {
             Parsed::Complete { item, .. } => return Ok(item),
-            Parsed::Incomplete { .. } => receive_some(stream, &mut bytes).await?,
+            Parsed::Incomplete { needed } => receive_some(stream, &mut bytes, needed).await?,
         }
     }
 }
 
-/// Waits for bytes of a greeting and appends them to `bytes`.
+/// Waits for bytes of a greeting and appends them to `bytes`, which is shorter than `length_max`
+/// and does not get longer.
 ///
 /// # Errors
 /// If the connection ends instead.
-pub async fn receive_some(stream: &Stream, bytes: &mut Vec<u8>) -> io::Result<()> {
+pub async fn receive_some(
+    stream: &Stream,
+    bytes: &mut Vec<u8>,
+    length_max: usize,
+) -> io::Result<()> {
     let mut buffer = [MaybeUninit::<u8>::uninit(); 512];
+    let room = buffer.len().min(length_max - bytes.len());
     loop {
-        match stream.receive(&mut buffer)? {
+        match stream.receive(&mut buffer[..room])? {
             Transfer::Bytes(count) => {
                 // SAFETY: the receive wrote so many bytes at the front.
                 bytes.extend_from_slice(unsafe { received(&buffer[..count]) });

@@ -70,44 +70,38 @@ fn frame(lane: Lane, bytes: &[u8]) -> OutFrame {
 }
 
 #[test]
-fn only_the_newest_connection_of_a_sender_and_lane_counts_and_none_of_a_former_link() {
+fn only_connections_of_the_link_that_is_up_are_listened_to() {
     on_executor(|| async {
         let set = ReadySet::attended();
         let mut peers = peers();
-        let (first, mut first_far) = pair(&set);
-        let (second, mut second_far) = pair(&set);
-        let (bulk, mut bulk_far) = pair(&set);
-        peers.meet(NodeId(2), 100).expect("the first life");
-        let earlier = peers.admit(THERE, Lane::Turn, 100, first);
-        let other_lane = peers.admit(THERE, Lane::Bulk, 100, bulk);
-        assert!(peers.is_current(THERE, Lane::Turn, earlier));
-        assert!(peers.is_current(THERE, Lane::Bulk, other_lane));
-        let later = peers.admit(THERE, Lane::Turn, 100, second);
-        assert!(!peers.is_current(THERE, Lane::Turn, earlier));
-        assert!(peers.is_current(THERE, Lane::Turn, later));
-        assert!(!peers.is_current(THERE, Lane::Bulk, other_lane));
-        assert!(is_closed(&mut first_far));
-        assert!(is_closed(&mut bulk_far));
-        assert!(!is_closed(&mut second_far));
-        // The end of the earlier one, noticed late, leaves the later one alone.
-        peers.dismiss(THERE, Lane::Turn, earlier);
-        assert!(peers.is_current(THERE, Lane::Turn, later));
+        let [(first, mut first_far), (second, mut second_far)] = [pair(&set), pair(&set)];
+        let [(stale, mut stale_far), (bulk, mut bulk_far)] = [pair(&set), pair(&set)];
+        peers.admit_bulk(THERE, stale.clone());
+        assert!(!peers.listens_to(THERE, &stale), "there is no link");
+        peers.set_up(THERE, first.clone(), 100);
+        assert!(peers.listens_to(THERE, &first) && !peers.listens_to(THERE, &stale));
+        peers.admit_bulk(THERE, stale.clone());
+        peers.admit_bulk(THERE, bulk.clone());
+        assert!(peers.listens_to(THERE, &bulk) && !peers.listens_to(THERE, &stale));
+        assert!(is_closed(&mut stale_far) && !is_closed(&mut bulk_far));
+
+        assert!(peers.take_down(THERE, None));
+        assert!(is_closed(&mut first_far) && is_closed(&mut bulk_far));
+        peers.set_up(THERE, second.clone(), 100);
+        assert!(!peers.listens_to(THERE, &first) && !peers.listens_to(THERE, &bulk));
+        assert!(peers.listens_to(THERE, &second) && !is_closed(&mut second_far));
     });
 }
 
 #[test]
-fn a_new_life_ends_what_the_old_one_opened_and_what_leads_to_it() {
+fn a_new_life_ends_the_links_to_the_old_one() {
     on_executor(|| async {
         let set = ReadySet::attended();
         let mut peers = peers();
-        let (opened, mut opened_far) = pair(&set);
         let (link, mut link_far) = pair(&set);
         peers.meet(NodeId(2), 100).expect("the first life");
-        let old = peers.admit(THERE, Lane::Turn, 100, opened);
         peers.set_up(THERE, link, 100);
         assert_eq!(peers.meet(NodeId(2), 200), Ok(vec![THERE]));
-        assert!(!peers.is_current(THERE, Lane::Turn, old));
-        assert!(is_closed(&mut opened_far));
         assert!(peers.take_down(THERE, None));
         assert!(is_closed(&mut link_far));
         assert!(!peers.take_down(THERE, None));
@@ -224,7 +218,7 @@ async fn write_all_on(
     mut written: Written,
     mut recycle: impl FnMut(Vec<u8>),
 ) -> u32 {
-    let stream = writer.stream().expect("a stream");
+    let stream = writer.stream().expect("a stream").clone();
     let mut turns = 0;
     loop {
         match written {

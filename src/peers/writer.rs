@@ -100,8 +100,8 @@ impl Writer {
     }
 
     /// The connection.
-    pub fn stream(&self) -> Option<Rc<Stream>> {
-        self.stream.clone()
+    pub fn stream(&self) -> Option<&Rc<Stream>> {
+        self.stream.as_ref()
     }
 
     /// Ends the connection, which wakes whoever waits on it.

@@ -107,7 +107,8 @@ impl Proxy {
         self.order(Order::Rule { from, to, rule });
     }
 
-    /// Resets the connections that `from` has opened to `to`, with whatever they hold.
+    /// Resets the connections between two nodes, with whatever they hold: whichever has opened
+    /// one, it may carry what `from` says.
     pub fn reset(&self, from: u16, to: u16) {
         self.order(Order::Reset { from, to });
     }
@@ -243,8 +244,9 @@ impl Relay {
                 self.rules[usize::from(from)][usize::from(to)] = rule;
             }
             Order::Reset { from, to } => {
+                let ways = [(from, to), (to, from)];
                 for slot in &mut self.connections {
-                    if slot.as_ref().is_some_and(|c| (c.route.from, c.route.to) == (from, to)) {
+                    if slot.as_ref().is_some_and(|c| ways.contains(&(c.route.from, c.route.to))) {
                         slot.take().into_iter().for_each(Connection::break_off);
                     }
                 }

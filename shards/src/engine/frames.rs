@@ -40,7 +40,6 @@ mod kind {
     pub const SNAPSHOT_CHUNK: u8 = 11;
     pub const SNAPSHOT_ACK: u8 = 12;
     pub const DRAINING: u8 = 13;
-    pub const REPLIES_LOST: u8 = 14;
     pub const QUESTION: u8 = 15;
     pub const ANSWER: u8 = 16;
     pub const ASTRAY: u8 = 17;
@@ -81,9 +80,6 @@ pub enum Message<'a> {
     SnapshotAck(ShardId, SnapshotAck),
     /// "My node is about to stop: hand me no leadership."
     Draining,
-    /// "Outcomes that I owed you were lost with the link": what is under way here will perhaps
-    /// never be answered. The first message on a link that was down.
-    RepliesLost,
     /// "How far must I have come to answer reads?", from a follower to its leader.
     Question(ShardId, Question),
     /// The leader's answer.
@@ -453,11 +449,6 @@ impl FrameBuilder {
     pub fn draining(&mut self) {
         self.message(kind::DRAINING, |_| {});
     }
-
-    /// Adds the notice that outcomes were lost.
-    pub fn replies_lost(&mut self) {
-        self.message(kind::REPLIES_LOST, |_| {});
-    }
 }
 
 /// How a forwarded command stands to others of its connection, and who may answer it.
@@ -619,9 +610,6 @@ fn decode_message<'a>(reader: &mut Reader<'a>) -> Option<Message<'a>> {
     if kind == kind::DRAINING {
         return Some(Message::Draining);
     }
-    if kind == kind::REPLIES_LOST {
-        return Some(Message::RepliesLost);
-    }
     if kind == kind::LEADERS {
         let mut views = Vec::new();
         while !payload.0.is_empty() {
@@ -760,7 +748,6 @@ mod tests {
         });
         builder.snapshot_ack(ShardId(3), SnapshotAck { transfer: 1, received: 3 });
         builder.draining();
-        builder.replies_lost();
         let (asker, attempt) = (ReplicaId(4), 77);
         builder.question(ShardId(3), Question { asker, attempt });
         for point in [None, Some(POINT)] {
@@ -794,7 +781,7 @@ mod tests {
         let frame = sample_frame();
         let messages: Vec<_> =
             Messages::new(&frame).map(|message| message.expect("a whole message")).collect();
-        assert_eq!(messages.len(), 21);
+        assert_eq!(messages.len(), 20);
         let Message::Raft(ShardId(1), raft) = &messages[0] else { panic!("{messages:?}") };
         assert_eq!(decode_raft(raft).expect("a Raft message").entries[0].data, [1, 2, 3]);
         let Message::Requests(header, mut items) = messages[1] else { panic!("{messages:?}") };
@@ -807,14 +794,14 @@ mod tests {
         let second = items.next_reply().expect("two").expect("well formed");
         assert_eq!((second.ordinal, second.number), (1, 4));
         assert_eq!(items.next_reply(), None);
-        assert_eq!(messages[9..11], [Message::Draining, Message::RepliesLost]);
+        assert_eq!(messages[9], Message::Draining);
         let (shard, asker, attempt) = (ShardId(3), ReplicaId(4), 77);
         let answer = |point| Message::Answer(shard, Answer { asker, attempt, point });
         let question = Message::Question(shard, Question { asker, attempt });
         let astray = Message::Astray(shard, 5);
         let touches = Message::Touches(shard, b"touched");
         let touched = [question, answer(None), answer(Some(POINT)), astray, touches];
-        assert_eq!(messages[11..16], touched);
+        assert_eq!(messages[10..15], touched);
         let care = [
             Message::Compare(shard, asker, Index(5)),
             Message::Digest(shard, asker, Index(5), 6),
@@ -822,7 +809,7 @@ mod tests {
             Message::Standing(shard, STANDING),
             Message::Removed(shard, asker, Term(9)),
         ];
-        assert_eq!(messages[16..], care);
+        assert_eq!(messages[15..], care);
     }
 
     #[test]

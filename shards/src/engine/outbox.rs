@@ -24,8 +24,6 @@ pub struct Outbox {
     closed: Vec<OutFrame>,
     /// Links that are up, sorted.
     links: Vec<Address>,
-    /// Cores to which outcomes were lost, sorted. They are told when their link is up again.
-    owed: Vec<Address>,
     /// Bytes from which on requests and replies are long.
     long_bytes_min: usize,
 }
@@ -43,7 +41,6 @@ impl Outbox {
             idle: Vec::new(),
             closed: Vec::new(),
             links: Vec::new(),
-            owed: Vec::new(),
             long_bytes_min,
         }
     }
@@ -57,12 +54,6 @@ impl Outbox {
         if let Err(place) = self.links.binary_search(&to) {
             self.links.insert(place, to);
         }
-        if let Ok(place) = self.owed.binary_search(&to) {
-            self.owed.remove(place);
-            if let Some(frame) = self.frame(to, Lane::Turn) {
-                frame.replies_lost();
-            }
-        }
         let Some(position) = self.position(to.node) else { return false };
         let changed = self.cores[position] != cores.max(1);
         self.cores[position] = cores.max(1);
@@ -71,7 +62,6 @@ impl Outbox {
 
     /// Notes that a link is down, and forgets what was gathered for it.
     pub fn link_down(&mut self, to: Address) {
-        self.owe(to);
         if let Ok(place) = self.links.binary_search(&to) {
             self.links.remove(place);
         }
@@ -130,24 +120,15 @@ impl Outbox {
     }
 
     /// The frame for an outcome that `to` waits for, with a value of so many bytes, unless that
-    /// cannot be reached; then it will be told that some were lost. Outcomes need no order: where
-    /// they fill more than a frame, they do not hold up the rest either.
+    /// cannot be reached; then the link ends for it as well, and it waits no longer. Outcomes need
+    /// no order: where they fill more than a frame, they do not hold up the rest either.
     pub fn reply_frame(&mut self, to: Address, value_len: usize) -> Option<&mut FrameBuilder> {
-        if !self.reaches(to) {
-            self.owe(to);
-        }
         let key = (to, Lane::Turn);
         let lane = match self.frames.binary_search_by_key(&key, |(key, _)| *key) {
             Ok(place) if self.frames[place].1.is_full() => self.lane(to, usize::MAX),
             _ => self.lane(to, value_len),
         };
         self.frame(to, lane)
-    }
-
-    fn owe(&mut self, to: Address) {
-        if let Err(place) = self.owed.binary_search(&to) {
-            self.owed.insert(place, to);
-        }
     }
 
     /// The frames for all other cores of this node.

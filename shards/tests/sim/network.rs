@@ -6,6 +6,9 @@
 //! repeats would do. A *cut* link is reset at once. Only Raft messages, which Raft itself secures,
 //! are also lost, doubled and delayed one by one.
 //!
+//! The two directions between two cores begin anew together, as they share a connection. They end
+//! one by one here, so that one may go on for longer than it would: until the other is made again.
+//!
 //! Frames of a node's former life are not delivered to a core that has seen its newer one.
 
 use std::collections::{BTreeMap, VecDeque};

@@ -669,8 +669,7 @@ impl World {
         let (from, to) = ends;
         let can_connect = !self.network.is_blocked(from.node, to.node)
             && !self.network.is_blocked(to.node, from.node);
-        let (sender_lives, receiver) = (self.seat(from).is_some(), self.process(to.node));
-        let (cores, receiver_lives) = (receiver.cores, self.seat(to).is_some());
+        let (sender_lives, receiver_lives) = (self.seat(from).is_some(), self.seat(to).is_some());
         let Some(link) = self.network.links.get_mut(&ends) else { return };
         link.connects = false;
         if link.is_up || !sender_lives {
@@ -680,6 +679,15 @@ impl World {
             self.connect_after(ends, 200 * MILLI);
             return;
         }
+        self.renew((from, to));
+        self.renew((to, from));
+    }
+
+    /// One direction of a link begins anew, and what is left of it is lost.
+    fn renew(&mut self, ends: Ends) {
+        let (from, to) = ends;
+        let cores = self.process(to.node).cores;
+        let Some(link) = self.network.links.get_mut(&ends) else { return };
         let told_up = link.told_up;
         *link =
             Link { is_up: true, told_up: true, connection: link.connection + 1, ..Link::default() };

@@ -1,0 +1,309 @@
+//! What nodes see of each other. Where the order of things matters, the test plays one of them.
+
+use std::io::{ErrorKind, Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+
+use proto::peer::{Acceptance, Endpoint, Hello, HelloReply, Parsed, PeerError};
+use shards::contract::Lane;
+use shards::engine::frames::FrameBuilder;
+use shards::ids::{Address, CoreIndex, NodeId};
+
+use super::{
+    DEADLINE, Plan, TestNode, bulk, connect, exchange, free_peer_port, get, host, set, wait_until,
+};
+use crate::peers::Peers;
+
+fn three_nodes(cores: u16) -> (Plan, Vec<Option<TestNode>>) {
+    let plan = Plan { nodes: 3, cores, peer_port: free_peer_port(), ..Plan::single() };
+    let nodes = (1..=3).map(|node| Some(plan.start(node))).collect();
+    (plan, nodes)
+}
+
+#[test]
+fn nodes_link_up_and_serve_each_others_keys() {
+    let (_, nodes) = three_nodes(2);
+    let mut streams: Vec<_> = nodes.iter().flatten().map(TestNode::connect).collect();
+    for number in 0..100 {
+        let (key, value) = (format!("key{number}"), number.to_string());
+        exchange(&mut streams[number % 3], &set(&key, &value), b"+OK\r\n");
+        exchange(&mut streams[(number + 1) % 3], &get(&key), &bulk(&value));
+    }
+    for node in nodes.iter().flatten() {
+        for core in 0..2 {
+            wait_until("all links are up", || node.report(core).counters.peer_links == 4);
+        }
+    }
+}
+
+#[test]
+fn a_node_that_comes_back_in_a_new_life_is_linked_again() {
+    let (plan, mut nodes) = three_nodes(1);
+    let mut stream = nodes[0].as_ref().expect("node 1").connect();
+    for number in 0..50 {
+        exchange(&mut stream, &set(&format!("key{number}"), "before"), b"+OK\r\n");
+    }
+    for _ in 0..2 {
+        nodes[1].take().expect("node 2").stop();
+        for number in 0..50 {
+            exchange(&mut stream, &get(&format!("key{number}")), &bulk("before"));
+        }
+        nodes[1] = Some(plan.start(2));
+        let second = nodes[1].as_ref().expect("node 2");
+        wait_until("node 2 is linked", || second.report(0).counters.peer_links == 2);
+        let mut through_second = second.connect();
+        for number in 0..50 {
+            exchange(&mut through_second, &get(&format!("key{number}")), &bulk("before"));
+        }
+    }
+}
+
+#[test]
+fn nodes_that_come_back_with_more_cores_or_fewer_are_linked_with_each_of_them() {
+    let (plan, mut nodes) = three_nodes(1);
+    // The one in the middle calls and is called.
+    for cores in [2, 1] {
+        nodes[1].take().expect("node 2").stop();
+        nodes[1] = Some(Plan { cores, ..plan.clone() }.start(2));
+        for (node, links) in nodes.iter().flatten().zip([cores + 1, 2, cores + 1]) {
+            for core in 0..node.cores.len() {
+                let is_linked = || node.report(core).counters.peer_links == u64::from(links);
+                wait_until("all links are up", is_linked);
+            }
+        }
+    }
+}
+
+#[test]
+fn nodes_with_other_settings_stay_apart() {
+    let plan = Plan { nodes: 3, peer_port: free_peer_port(), ..Plan::single() };
+    let first = plan.start(1);
+    let _second = plan.start(2);
+    let stranger = Plan { shards: 9, ..plan.clone() }.start(3);
+    wait_until("the first two are linked", || first.report(0).counters.peer_links == 1);
+    wait_until("frames flow", || first.report(0).counters.peer_frames_in > 10);
+    assert_eq!(stranger.report(0).counters.peer_links, 0);
+    assert_eq!(stranger.report(0).counters.peer_frames_in, 0);
+    assert_eq!(first.report(0).counters.peer_links, 1);
+}
+
+/// Two nodes of one core: one runs, and the test plays the other.
+struct Pair {
+    real: TestNode,
+    plan: Plan,
+    played: u16,
+    /// The peer port of the one that is played.
+    door: TcpListener,
+}
+
+impl Pair {
+    fn playing(played: u16) -> Pair {
+        let plan = Plan { nodes: 2, peer_port: free_peer_port(), ..Plan::single() };
+        let door = TcpListener::bind(SocketAddr::new(host(played), plan.peer_port));
+        let door = door.expect("the port is free");
+        door.set_nonblocking(true).expect("non-blocking");
+        Pair { real: plan.start(3 - played), plan, played, door }
+    }
+
+    /// Opens a connection and greets in the life `incarnation`.
+    fn greet(&self, lane: Lane, incarnation: u64) -> TcpStream {
+        let peers = Peers::new(self.plan.peers(self.played, 0, incarnation));
+        let to = Address { node: NodeId(3 - self.played), core: CoreIndex(0) };
+        let mut bytes = Vec::new();
+        peers.hello(to, lane, 1, None).encode(&mut bytes);
+        let mut stream = connect(self.real.cores[0].peer);
+        stream.write_all(&bytes).expect("written");
+        stream
+    }
+
+    /// Waits until the real node has connected and greeted.
+    fn hear(&self) -> TcpStream {
+        let mut accepted = None;
+        wait_until("the real node connects", || {
+            accepted = self.door.accept().ok();
+            accepted.is_some()
+        });
+        let (mut stream, _) = accepted.expect("waited for");
+        stream.set_read_timeout(Some(DEADLINE)).expect("a timeout");
+        receive(&mut stream, Hello::parse);
+        stream
+    }
+
+    /// Accepts the next greeting of the real node in the life `incarnation`, with `behind` in the
+    /// same segment.
+    fn answer(&self, incarnation: u64, behind: &[u8]) -> TcpStream {
+        let mut stream = self.hear();
+        let endpoint = Endpoint { node: self.played, core: 0 };
+        let mut bytes = Vec::new();
+        HelloReply::Accepted(Acceptance { endpoint, cores: 1, incarnation, proof: Vec::new() })
+            .encode(&mut bytes);
+        bytes.extend_from_slice(behind);
+        stream.write_all(&bytes).expect("written");
+        stream
+    }
+
+    /// Calls, is met, and has a link.
+    fn call(&self, incarnation: u64) -> TcpStream {
+        let mut call = self.greet(Lane::Turn, incarnation);
+        expect_closed(&mut self.answer(incarnation, &[]));
+        assert_eq!(refusal(&mut call), None);
+        call
+    }
+
+    fn expect_frames_in(&self, count: u64) {
+        wait_until("frames have come", || self.real.report(0).counters.peer_frames_in == count);
+    }
+
+    fn links(&self) -> u64 {
+        self.real.report(0).counters.peer_links
+    }
+}
+
+/// Receives one thing, and nothing of what follows it.
+fn receive<T>(stream: &mut TcpStream, parse: impl Fn(&[u8]) -> Result<Parsed<T>, PeerError>) -> T {
+    let mut bytes = Vec::new();
+    loop {
+        match parse(&bytes).expect("the protocol") {
+            Parsed::Complete { item, .. } => return item,
+            Parsed::Incomplete { needed } => {
+                let at_hand = bytes.len();
+                bytes.resize(needed, 0);
+                stream.read_exact(&mut bytes[at_hand..]).expect("more");
+            }
+        }
+    }
+}
+
+/// Receives the answer to a greeting. Returns the reason if it is a refusal.
+fn refusal(stream: &mut TcpStream) -> Option<String> {
+    match receive(stream, HelloReply::parse) {
+        HelloReply::Accepted(_) => None,
+        HelloReply::Refused(reason) => Some(reason),
+        HelloReply::Challenged(_) => panic!("there is no password"),
+    }
+}
+
+fn expect_frame(stream: &mut TcpStream) {
+    receive(stream, |bytes| {
+        proto::peer::parse_frame(bytes).map(|parsed| match parsed {
+            Parsed::Complete { length, .. } => Parsed::Complete { item: (), length },
+            Parsed::Incomplete { needed } => Parsed::Incomplete { needed },
+        })
+    });
+}
+
+/// Waits for the end of a connection, whatever comes before it.
+fn expect_closed(stream: &mut TcpStream) {
+    wait_until("the connection ends", || match stream.read(&mut [0; 4_096]) {
+        Ok(count) => count == 0,
+        Err(error) => error.kind() == ErrorKind::ConnectionReset,
+    });
+}
+
+/// A frame that does no harm.
+fn frame() -> Vec<u8> {
+    let mut builder = FrameBuilder::default();
+    builder.draining();
+    let (payload, _) = builder.take(Vec::new());
+    [&proto::peer::frame_header(&payload, &[]).expect("a length")[..], &payload].concat()
+}
+
+#[test]
+fn who_calls_hears_and_speaks_on_one_connection_from_the_byte_behind_the_answer() {
+    let pair = Pair::playing(2);
+    let mut link = pair.answer(100, &frame());
+    pair.expect_frames_in(1);
+    expect_frame(&mut link);
+
+    let mut invitation = pair.greet(Lane::Turn, 100);
+    assert_eq!(refusal(&mut invitation), None);
+    expect_closed(&mut invitation);
+    link.write_all(&frame()).expect("the link stays");
+    pair.expect_frames_in(2);
+}
+
+#[test]
+fn who_is_called_hears_and_speaks_on_one_connection() {
+    let pair = Pair::playing(1);
+    let mut link = pair.call(100);
+    link.write_all(&frame()).expect("written");
+    pair.expect_frames_in(1);
+    expect_frame(&mut link);
+    drop(link);
+    wait_until("the link is down", || pair.links() == 0);
+    // The node may have restarted, and has to be met anew then.
+    expect_frame(&mut pair.call(200));
+}
+
+#[test]
+fn a_call_is_refused_if_another_life_answers_at_the_callers_address() {
+    let pair = Pair::playing(1);
+    let mut call = pair.greet(Lane::Turn, 666);
+    pair.answer(100, &[]);
+    assert!(refusal(&mut call).is_some());
+    assert_eq!(pair.links(), 0);
+}
+
+#[test]
+fn a_caller_that_cannot_be_reached_any_more_has_no_link_until_it_can() {
+    let pair = Pair::playing(1);
+    drop(pair.call(100));
+    drop(pair.hear());
+    // The next invitation shows that the failure of the former was noticed.
+    let unanswered = pair.hear();
+    let reason = refusal(&mut pair.greet(Lane::Turn, 100));
+    assert_eq!(reason.as_deref(), Some("the node does not answer at its address"));
+    drop(unanswered);
+    expect_frame(&mut pair.call(100));
+}
+
+#[test]
+fn a_call_that_was_given_up_does_not_take_the_place_of_another() {
+    let pair = Pair::playing(1);
+    let mut call = pair.greet(Lane::Turn, 100);
+    let mut abandoned = pair.greet(Lane::Turn, 100);
+    abandoned.shutdown(std::net::Shutdown::Write).expect("ended");
+    pair.answer(100, &[]);
+    assert_eq!(abandoned.read(&mut [0; 1]).expect("an end"), 0, "it was answered");
+    assert_eq!(refusal(&mut call), None);
+    call.write_all(&frame()).expect("written");
+    pair.expect_frames_in(1);
+}
+
+#[test]
+fn a_new_call_ends_all_connections_of_a_link_whose_end_was_not_noticed() {
+    let pair = Pair::playing(1);
+    let mut former = pair.call(100);
+    let mut bulk = pair.greet(Lane::Bulk, 100);
+    assert_eq!(refusal(&mut bulk), None);
+    bulk.write_all(&frame()).expect("written");
+    pair.expect_frames_in(1);
+
+    let mut link = pair.greet(Lane::Turn, 100);
+    assert_eq!(refusal(&mut link), None);
+    expect_closed(&mut former);
+    expect_closed(&mut bulk);
+    expect_frame(&mut link);
+    assert_eq!(pair.links(), 1);
+}
+
+#[test]
+fn bulk_is_refused_without_a_link() {
+    let pair = Pair::playing(1);
+    drop(pair.call(100));
+    wait_until("the link is down", || pair.links() == 0);
+    let reason = refusal(&mut pair.greet(Lane::Bulk, 100));
+    assert_eq!(reason.as_deref(), Some("the link that this connection belongs to has ended"));
+}
+
+#[test]
+fn what_is_no_frame_ends_its_connection_on_either_lane() {
+    let pair = Pair::playing(1);
+    let mut link = pair.call(100);
+    let mut bulk = pair.greet(Lane::Bulk, 100);
+    assert_eq!(refusal(&mut bulk), None);
+    for (stream, links) in [(&mut bulk, 1), (&mut link, 0)] {
+        stream.write_all(&[0xff; 16]).expect("written");
+        expect_closed(stream);
+        assert_eq!(pair.links(), links);
+    }
+}
