@@ -2,6 +2,7 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::rc::Rc;
 
 use proto::peer::{Acceptance, Endpoint, Hello, HelloReply, Parsed, PeerError};
 use shards::contract::Lane;
@@ -11,7 +12,10 @@ use shards::ids::{Address, CoreIndex, NodeId};
 use super::{
     DEADLINE, Plan, TestNode, bulk, connect, exchange, free_peer_port, get, host, set, wait_until,
 };
+use crate::net::runtime::on_an_executor;
+use crate::net::stream::{Stream, socket_pair};
 use crate::peers::Peers;
+use crate::peers::reader::read_turn_lane;
 
 fn three_nodes(cores: u16) -> (Plan, Vec<Option<TestNode>>) {
     let plan = Plan { nodes: 3, cores, peer_port: free_peer_port(), ..Plan::single() };
@@ -246,7 +250,10 @@ fn a_call_is_refused_if_another_life_answers_at_the_callers_address() {
 #[test]
 fn a_caller_that_cannot_be_reached_any_more_has_no_link_until_it_can() {
     let pair = Pair::playing(1);
-    drop(pair.call(100));
+    let mut link = pair.call(100);
+    // It lasts for longer than a pause between attempts, so that its end has to be told.
+    (0..8).for_each(|_| expect_frame(&mut link));
+    drop(link);
     drop(pair.hear());
     // The next invitation shows that the failure of the former was noticed.
     let unanswered = pair.hear();
@@ -284,6 +291,27 @@ fn a_new_call_ends_all_connections_of_a_link_whose_end_was_not_noticed() {
     expect_closed(&mut bulk);
     expect_frame(&mut link);
     assert_eq!(pair.links(), 1);
+}
+
+#[test]
+fn what_was_left_unread_of_a_former_link_is_not_passed_on() {
+    on_an_executor(|| async {
+        let shared = Plan { nodes: 2, ..Plan::single() }.assemble().shared;
+        let there = Address { node: NodeId(2), core: CoreIndex(0) };
+        shared.state.borrow_mut().note_cores(there.node, 1);
+        let [(former, serial), (present, _)] = [(); 2].map(|()| {
+            let (near, mut far) = socket_pair();
+            let near = Rc::new(Stream::new(near.into(), &shared.sockets).expect("a stream"));
+            far.write_all(&frame()).expect("written");
+            wait_until("the frame has arrived", || near.unread_bytes() > 0);
+            let serial = shared.link_up(there, &near, 1, 100);
+            (near, serial)
+        });
+        read_turn_lane(&shared, there, &former, serial).await;
+        let state = shared.state.borrow();
+        assert_eq!(state.counters.peer_frames_in, 0);
+        assert!(state.peers.listens_to(there, &present));
+    });
 }
 
 #[test]
