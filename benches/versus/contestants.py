@@ -46,6 +46,8 @@ class Servers:
         self.addresses = []
         self.protocol = "resp"
         self.generator_flags = []
+        # What the load generator is started by, if not by itself.
+        self.generator_prefix = []
 
     def __enter__(self):
         return self
@@ -223,6 +225,21 @@ def coracle(options, protocol="resp-cluster", durability="memory", nodes=3, core
         yield servers
 
 
+@contextlib.contextmanager
+def pinned(contestant):
+    """A contestant whose load generator stays on the first CPU, and whose processes stay on one
+    each: on the next ones, and around."""
+    cpus = sorted(os.sched_getaffinity(0))
+    with contestant as servers:
+        for number, process in enumerate(servers.processes, 1):
+            for thread in os.listdir(f"/proc/{process.pid}/task"):
+                # A thread may have ended since it was listed.
+                with contextlib.suppress(ProcessLookupError):
+                    os.sched_setaffinity(int(thread), {cpus[number % len(cpus)]})
+        servers.generator_prefix = ["taskset", "--cpu-list", str(cpus[0])]
+        yield servers
+
+
 def is_ready(host):
     return ask_http(f"http://{host}:{HTTP_PORT}/readyz") is not None
 
@@ -313,6 +330,7 @@ def contestants(options):
     one = {"nodes": 1, "cores": 1}
     return {
         "redis": redis,
+        "redis-pinned": lambda: pinned(redis()),
         "redis-async": lambda: redis(replicas=2),
         "redis-always": lambda: redis(replicas=2, settings=always),
         "redis-async-full": lambda: redis(replicas=2, settings=(
@@ -327,6 +345,7 @@ def contestants(options):
         "coracle-one-binary": lambda: coracle(options, "binary", **one),
         "coracle-apart": lambda: coracle(options, "resp", apart=True),
         "coracle": lambda: coracle(options),
+        "coracle-pinned": lambda: pinned(coracle(options, cores=1)),
         "coracle-full": lambda: coracle(options, memory=room(CORACLE_ENTRY_BYTES),
                                         flags=["--value-bytes-max=64KiB"]),
         "coracle-any": lambda: coracle(options, "resp"),

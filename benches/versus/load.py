@@ -32,7 +32,8 @@ def numbers(text):
 def generate(servers, options, *flags, keys=None):
     """Runs the load generator against servers to its end."""
     binary = os.environ.get("CORACLE_LOADGEN", os.path.join(ROOT, "target/release/coracle-loadgen"))
-    command = [binary, "--addr", ",".join(servers.addresses), "--protocol", servers.protocol,
+    command = [*servers.generator_prefix, binary,
+               "--addr", ",".join(servers.addresses), "--protocol", servers.protocol,
                "--connections", str(options.connections), "--keys", str(keys or options.keys),
                "--value-size", str(options.value_bytes), "--quiet", *servers.generator_flags,
                *flags]
