@@ -26,6 +26,9 @@ use mio::{Events, Interest, Poll, Token, Waker};
 const BUFFER_BYTES_MAX: usize = 256 << 10;
 /// Bytes read at once.
 const CHUNK_BYTES: usize = 16 << 10;
+/// For so much of the time that has passed unused a throttle lets bytes through at once. Otherwise
+/// every late wake-up would make a link slower, on a busy machine to a fraction of its rate.
+const THROTTLE_CREDIT: Duration = Duration::from_millis(50);
 /// Connections held at once; the oldest of the same link goes when there is one more.
 const CONNECTIONS_MAX: usize = 512;
 
@@ -209,7 +212,8 @@ impl Relay {
                 Err(error) => panic!("the proxy cannot poll: {error}"),
             }
             let mut touched = Vec::new();
-            let mut is_woken = due.is_some_and(|due| due <= Instant::now());
+            let now = Instant::now();
+            let mut is_woken = due.is_some_and(|due| due <= now);
             for event in &events {
                 match event.token().0 {
                     token if token == WAKER.0 => is_woken = true,
@@ -234,7 +238,7 @@ impl Relay {
             for place in touched {
                 self.move_bytes(place);
             }
-            due = self.connections.iter().flatten().filter_map(|c| c.due(&self.rules)).min();
+            due = self.connections.iter().flatten().filter_map(|c| c.due(&self.rules, now)).min();
         }
     }
 
@@ -395,8 +399,8 @@ impl Connection {
         self.far.is_none() && may_pass && (is_due || self.forth.is_finished)
     }
 
-    /// When bytes may pass that may not pass now.
-    fn due(&self, rules: &[Vec<Rule>]) -> Option<Instant> {
+    /// When bytes may pass that could not when they were last moved, at `now` or later.
+    fn due(&self, rules: &[Vec<Rule>], now: Instant) -> Option<Instant> {
         let (forth, back) = self.rules(rules);
         let of = |flow: &Flow, rule: Rule| match rule {
             Rule::Hold => None,
@@ -405,7 +409,6 @@ impl Connection {
                 Some((*due).max(flow.free_from.unwrap_or(*due)))
             }
         };
-        let now = Instant::now();
         // What is due already waits for room, which is an event and not a time.
         of(&self.forth, forth)
             .into_iter()
@@ -467,7 +470,8 @@ impl Flow {
                     }
                     self.free_from = match rule {
                         Rule::Throttle(rate) => {
-                            Some(now + Duration::from_secs(1).mul_f64(count as f64 / rate as f64))
+                            let from = self.free_from.unwrap_or(now).max(now - THROTTLE_CREDIT);
+                            Some(from + Duration::from_secs_f64(count as f64 / rate as f64))
                         }
                         _ => None,
                     };

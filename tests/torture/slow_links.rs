@@ -16,8 +16,8 @@ use crate::cluster::{ANY_CORE_PORT, CORE_PORT, Cluster, Durability, Shape, pairs
 use crate::proxy::Rule;
 use crate::wire::{self, Resp};
 
-/// What a connection carries at most, in bytes per second. The proxy's timers let less through.
-const LINK_BYTES_PER_SECOND: u64 = 12 << 20;
+/// What a connection carries, in bytes per second.
+const LINK_BYTES_PER_SECOND: u64 = 5 << 20;
 const VALUE_BYTES: usize = 1 << 20;
 /// Each has a value under way all the time: together they fill every link for longer than followers
 /// wait for a sign of their leader.
