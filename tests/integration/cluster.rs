@@ -129,6 +129,27 @@ impl Cluster {
         self.nodes[usize::from(node) - 1].as_ref().expect("a running node").id() as i32
     }
 
+    /// SIGSTOP; returns when all threads of the node have stopped. One of them takes the signal and
+    /// then stops the others, which go on answering until it has had a CPU.
+    pub fn freeze(&self, node: u16) {
+        let id = self.process_id(node);
+        // SAFETY: a signal to a child that has not been waited for, so the id is still its own.
+        unsafe { libc::kill(id, libc::SIGSTOP) };
+        self.wait("the node has stopped", START_DEADLINE, || {
+            let mut status = 0;
+            // SAFETY: the call writes to `status` and nowhere else.
+            let found = unsafe { libc::waitpid(id, &mut status, libc::WUNTRACED | libc::WNOHANG) };
+            assert!(found == 0 || libc::WIFSTOPPED(status), "the node has ended");
+            found == id
+        });
+    }
+
+    /// SIGCONT.
+    pub fn thaw(&self, node: u16) {
+        // SAFETY: a signal to a child that has not been waited for, so the id is still its own.
+        unsafe { libc::kill(self.process_id(node), libc::SIGCONT) };
+    }
+
     /// SIGTERM; returns whether the node ended with success within `deadline`.
     pub fn terminate(&mut self, node: u16, deadline: Duration) -> bool {
         let mut child = self.nodes[usize::from(node) - 1].take().expect("a running node");

@@ -101,9 +101,7 @@ fn a_node_that_has_stopped_keeps_nobody_from_publishing_to_the_others() {
     let mut listeners = listeners(&cluster, &[7400]);
     wait_for_listeners(&cluster, 1, 3);
     let mut publisher = cluster.resp(1, 7400);
-    let stopped = cluster.process_id(3);
-    // SAFETY: a signal to a child that has not been waited for, so the id is still its own.
-    unsafe { libc::kill(stopped, libc::SIGSTOP) };
+    cluster.freeze(3);
     for number in 0..200 {
         let count = publisher.command(&format!("PUBLISH news {number}"));
         assert_eq!(count, Value::Integer(2));
@@ -111,8 +109,7 @@ fn a_node_that_has_stopped_keeps_nobody_from_publishing_to_the_others() {
             assert_eq!(next(listener), number.to_string());
         }
     }
-    // SAFETY: as above.
-    unsafe { libc::kill(stopped, libc::SIGCONT) };
+    cluster.thaw(3);
     wait_for_listeners(&cluster, 1, 3);
 }
 

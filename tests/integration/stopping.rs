@@ -83,8 +83,7 @@ fn a_connection_with_writes_of_unknown_fate_gets_no_goodbye() {
     let mut cluster = Cluster::start(Shape { extra, ..Shape::default() });
     let mut client = cluster.resp(1, 7400);
     for node in [2, 3] {
-        // SAFETY: a signal to a child that has not been waited for, so the id is still its own.
-        unsafe { libc::kill(cluster.process_id(node), libc::SIGSTOP) };
+        cluster.freeze(node);
     }
     client.send(&[b"PING\r\n", &increments()[..]].concat()).expect("sent");
     assert_eq!(client.receive().expect("the node has read it").text(), "PONG");
