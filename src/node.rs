@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use proto::peer::Settings;
-use shards::contract::{CoreConfig, Durability, SCRUB_PASS_MIN, STUB_BYTES_MIN};
+use shards::contract::{CoreConfig, Durability, SCRUB_PASS_MIN, STUB_BYTES_MIN, WINDOW_BYTES_MIN};
 use shards::ids::{Address, CoreIndex, Millis, Nanos};
 use shards::wal::LogIdentity;
 
@@ -200,6 +200,7 @@ fn engine_config(config: &NodeConfig, core: CoreIndex) -> Result<CoreConfig, Sta
         election_ticks: config.election_ticks,
         request_deadline: nanos(config.request_deadline),
         parked_bytes_max: PARKED_BYTES_MAX,
+        window_bytes_min: WINDOW_BYTES_MIN,
         seed: startup::random()?,
     })
 }

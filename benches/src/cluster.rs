@@ -15,7 +15,7 @@ use proto::slot::slot_of;
 use shards::command::{Command, Expiry, Operation, SetCondition};
 use shards::contract::{
     CoreConfig, DiskOperation, Durability, Input, Now, Outputs, ReadMode, SCRUB_PASS_MIN,
-    STUB_BYTES_MIN,
+    STUB_BYTES_MIN, WINDOW_BYTES_MIN,
 };
 use shards::engine::Core;
 use shards::ids::{Address, CoreIndex, Eviction, Millis, Nanos, NodeId, ShardId};
@@ -95,6 +95,7 @@ pub fn core_config(
         election_ticks: 6,
         request_deadline: Nanos(2_000_000_000),
         parked_bytes_max: 64 << 20,
+        window_bytes_min: WINDOW_BYTES_MIN,
         seed: u64::from(here.node.0) | u64::from(here.core.0) << 16,
     }
 }

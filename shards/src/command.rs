@@ -418,6 +418,11 @@ pub fn is_encoded_read(encoded: &[u8]) -> bool {
     matches!(encoded.first(), Some(&(GET | INSPECT | KEY_COUNT | GET_PART | SCAN | ASK | EXAMINE)))
 }
 
+/// Whether `encoded`, which is an encoded command, stages a part of a value or publishes its parts.
+pub fn is_encoded_part(encoded: &[u8]) -> bool {
+    matches!(encoded.first(), Some(&(STAGE | PUBLISH)))
+}
+
 /// Whether `encoded`, which is an encoded command, is a transaction.
 #[inline]
 pub fn is_encoded_transaction(encoded: &[u8]) -> bool {

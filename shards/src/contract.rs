@@ -52,6 +52,8 @@ pub enum ReadMode {
 
 /// Log entries that are shorter are cheaper to copy a few times than to keep in two places.
 pub const STUB_BYTES_MIN: usize = 16 << 10;
+/// The longest value that travels whole. With less under way, no link would carry less.
+pub const WINDOW_BYTES_MIN: usize = 1 << 20;
 /// Default of [`CoreConfig::scrub_pass_min`]: 5 s.
 pub const SCRUB_PASS_MIN: Nanos = Nanos(5_000_000_000);
 
@@ -101,6 +103,9 @@ pub struct CoreConfig {
     /// Encoded bytes of requests that may wait for leaders on this core; those of one shard take at
     /// most half. Default 64 MiB.
     pub parked_bytes_max: usize,
+    /// Bytes of heavy writes that this core may have under way to a leader however long they take;
+    /// at least one. Writes are heavy from a 512th of it on. Default [`WINDOW_BYTES_MIN`].
+    pub window_bytes_min: usize,
     /// Random seed: from the operating system in production, fixed in the simulator.
     pub seed: u64,
 }
@@ -362,6 +367,15 @@ pub struct LeaderView {
     pub term: Term,
     /// Its leader, if known.
     pub leader: Option<NodeId>,
+}
+
+/// What a core has done since its start with requests for which the way to their leader was full.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AdmissionCounts {
+    /// Requests that had to wait.
+    pub delayed: u64,
+    /// Requests that were refused, after they had waited too long or because too many waited.
+    pub refused: u64,
 }
 
 /// How reads were answered by a core since its start, and what that took.

@@ -76,6 +76,8 @@ pub enum Defect {
     RidersOvertakeReads,
     /// A read that has found its key due waits for its stamp, whatever is written before that.
     DueReadsOvertaken,
+    /// Requests do not wait behind a heavy write of their connection that waits for a window.
+    HeavyWritesOvertaken,
 }
 
 /// Whether the defect is active on this thread.

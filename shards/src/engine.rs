@@ -6,6 +6,7 @@
 //! written at [`Input::WriteLog`], for one turn or for a few. What must not be added here: clocks,
 //! allocation per request, anything that visits every shard in every turn (ticks do, turns do not).
 
+mod admission;
 mod announcing;
 mod care;
 mod checkpoint;
@@ -42,6 +43,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
+use self::admission::Admission;
 use self::care::Scrubber;
 use self::courier::{Courier, Refusals};
 use self::frames::{Items, Message, Messages, RepliesHeader, RequestsHeader};
@@ -109,6 +111,7 @@ pub struct Core {
     /// of the cluster's shards, and the more cores there are, the fewer.
     inhabited: Rc<[ShardId]>,
     leaders: Vec<LeaderView>,
+    admission: Admission,
     router: Router,
     outbox: Outbox,
     transfers: Transfers,
@@ -180,6 +183,7 @@ impl Core {
             homes,
             inhabited: all.filter(is_here).collect(),
             leaders: vec![LeaderView::default(); usize::from(shards)],
+            admission: Admission::new(&config),
             router: Router::new(own, shards, config.parked_bytes_max, random.next()),
             outbox: Outbox::new(
                 own,
@@ -225,6 +229,7 @@ impl Core {
             outputs.log_is_due = false;
             return;
         }
+        let replies_before = outputs.replies.headers.len();
         match input {
             Input::Requests(batch) => self.take_requests(now, batch, outputs),
             Input::Frame { from, bytes } => self.take_frame(now, from, bytes, None, outputs),
@@ -243,6 +248,10 @@ impl Core {
             }
             Input::EndOfTurn => self.end_turn(now, outputs),
             Input::WriteLog => self.write_log(outputs),
+        }
+        self.admission.note_replies(&outputs.replies.headers[replies_before..], now.monotonic);
+        if self.admission.is_stirred() {
+            outputs.next_deadline = now.monotonic;
         }
     }
 
@@ -276,38 +285,63 @@ impl Core {
         self.announce_requests(batch);
         for number in 0..batch.requests().len() {
             let request = batch.requests()[number];
-            let Request { shard, token, is_read, ordered, read_from, .. } = request;
+            let shard = request.shard;
             assert!(self.router.has(shard), "a request for shard {shard}, which does not exist");
-            self.reads_asked += u64::from(is_read);
-            if ordered && !is_read {
-                self.recall(shard, token.connection, outputs);
-            }
-            if request.is_long() && self.leads_clearly(shard) {
-                let entry = batch.take_long(&request);
-                self.submit_long(&request, entry, deadline, outputs);
+            if self.admission.concerns(batch.command_bytes(&request).len())
+                && !self.admit(&request, batch, deadline, outputs)
+            {
                 continue;
             }
-            let command = batch.command_bytes(&request);
-            let parcel =
-                Parcel { origin: Origin::Local(token), ordered, is_read, command, deadline };
-            let is_taken = is_read
-                && read_from != ReadFrom::Leader
-                && (!ordered || read_from == ReadFrom::Stale)
-                && self.take_replica_read(shard, token, read_from, &parcel, outputs);
-            if !is_taken {
-                self.take_for_leader(shard, token, &parcel, outputs);
+            self.begin_request(&request, outputs);
+            match request.is_long() {
+                true => self.take_long(&request, batch.take_long(&request), deadline, outputs),
+                false => {
+                    self.take_short(&request, batch.command_bytes(&request), deadline, outputs)
+                }
             }
         }
     }
 
-    /// Hands a long write to this core's own replica, which leads its shard.
-    fn submit_long(
+    /// Does what has to come before a request of this core's connections.
+    #[inline]
+    fn begin_request(&mut self, request: &Request, outputs: &mut Outputs) {
+        self.reads_asked += u64::from(request.is_read);
+        if request.ordered && !request.is_read {
+            self.recall(request.shard, request.token.connection, outputs);
+        }
+    }
+
+    /// Sends a request on its way to the replica that will answer it.
+    #[inline(always)]
+    fn take_short(
+        &mut self,
+        request: &Request,
+        command: &[u8],
+        deadline: Nanos,
+        outputs: &mut Outputs,
+    ) {
+        let &Request { shard, token, is_read, ordered, read_from, .. } = request;
+        let parcel = Parcel { origin: Origin::Local(token), ordered, is_read, command, deadline };
+        let is_taken = is_read
+            && read_from != ReadFrom::Leader
+            && (!ordered || read_from == ReadFrom::Stale)
+            && self.take_replica_read(shard, token, read_from, &parcel, outputs);
+        if !is_taken {
+            self.take_for_leader(shard, token, &parcel, outputs);
+        }
+    }
+
+    /// The same for a long write, which is not copied if this core's own replica leads its shard.
+    fn take_long(
         &mut self,
         request: &Request,
         entry: EntryBuilder,
         deadline: Nanos,
         outputs: &mut Outputs,
     ) {
+        if !self.leads_clearly(request.shard) {
+            return self.take_short(request, entry.encoded(), deadline, outputs);
+        }
         self.mark_dirty(request.shard);
         let origin = Origin::Local(request.token);
         let submitted = match self.replica_mut(request.shard) {
@@ -569,6 +603,7 @@ impl Core {
         let known = &mut self.leaders[usize::from(shard.0)];
         if *known != view {
             *known = view;
+            self.admission.stir();
             outputs.events.push(Event::LeaderChanged(shard, view));
         }
     }
@@ -725,6 +760,7 @@ impl Core {
         self.tick_when_due(now, outputs);
         self.scrub(now, outputs);
         self.stir(outputs);
+        self.serve_waiting(outputs);
         let mut shards = std::mem::take(&mut self.shards_of_turn);
         self.work.begin_turn(&mut shards);
         if shards.is_empty() {

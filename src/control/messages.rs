@@ -71,6 +71,8 @@ pub struct CoreCounters {
     pub wrong_passwords: u64,
     /// Commands refused since they had waited on their socket for too long.
     pub late_commands: u64,
+    /// Commands that waited because the way to their leader was full of heavy writes.
+    pub delayed_commands: u64,
     /// Of the commands taken, the ones whose shard lives on another core of this node.
     pub commands_to_siblings: u64,
     /// Of those, the ones whose shard is led by another node.

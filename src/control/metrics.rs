@@ -39,6 +39,9 @@ const CORE_METRICS: &[CoreMetric] = &[
     }),
     ("wrong_passwords_total", Kind::Counter, "Wrong passwords of clients.", |c| c.wrong_passwords),
     ("commands_total", Kind::Counter, "Commands taken from clients.", |c| c.commands),
+    ("delayed_commands_total", Kind::Counter, "Commands that waited for room on their way.", |c| {
+        c.delayed_commands
+    }),
     ("late_commands_total", Kind::Counter, "Commands refused for having waited too long.", |c| {
         c.late_commands
     }),

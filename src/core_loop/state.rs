@@ -540,6 +540,9 @@ impl State {
         counters.protocol_errors = self.session_counters.protocol_errors;
         counters.wrong_passwords = self.session_counters.wrong_passwords;
         counters.peer_links = self.peers.up_count() as u64;
+        let admission = self.engine.admission_counts();
+        counters.delayed_commands = admission.delayed;
+        counters.late_commands += admission.refused;
         counters.reads = self.engine.read_counts();
         counters.care = self.engine.care_counts();
         counters.log = self.log.report();

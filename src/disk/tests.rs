@@ -10,7 +10,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::fs::FallocateFlags;
-use shards::contract::{CoreConfig, Durability, ReadMode, SCRUB_PASS_MIN, STUB_BYTES_MIN};
+use shards::contract::{
+    CoreConfig, Durability, ReadMode, SCRUB_PASS_MIN, STUB_BYTES_MIN, WINDOW_BYTES_MIN,
+};
 use shards::ids::{CoreIndex, Millis, Nanos, NodeId};
 use shards::placement::Placement;
 use shards::wal::LogIdentity;
@@ -255,6 +257,7 @@ fn engine(cores: u16, shards: u16) -> CoreConfig {
         scrub_bytes_per_second: 8 << 20,
         scrub_pass_min: SCRUB_PASS_MIN,
         parked_bytes_max: 1 << 20,
+        window_bytes_min: WINDOW_BYTES_MIN,
         seed: 1,
     }
 }

@@ -7,6 +7,10 @@ use crate::ids::{Index, ShardId, Term};
 /// Bytes and numbers of what is under way on a core.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Held {
+    /// Bytes of requests that wait for room in a window.
+    pub delayed_bytes: usize,
+    /// Heavy writes that take room in one.
+    pub admitted: usize,
     /// Bytes of requests that wait for leaders or for other cores.
     pub routed_bytes: usize,
     /// Bytes of commands that wait to be proposed or confirmed.
@@ -42,6 +46,8 @@ impl Core {
     /// What is under way on this core.
     pub fn held(&self) -> Held {
         let mut held = Held {
+            delayed_bytes: self.admission.waiting_bytes(),
+            admitted: self.admission.under_way(),
             routed_bytes: self.router.held_bytes(),
             unwritten_bytes: self.journal.unwritten_bytes(),
             unwritten: self.journal.waiting(),

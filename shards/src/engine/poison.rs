@@ -31,6 +31,7 @@ impl Core {
         self.router.end(&mut self.verdicts);
         self.siblings.expire(Nanos(u64::MAX), &mut self.verdicts);
         self.deliver_verdicts(outputs);
+        self.refuse_waiting(outputs);
     }
 
     /// Refuses requests: nothing will be done here any more.

@@ -67,6 +67,7 @@ impl Core {
         self.siblings.expire(now.monotonic, &mut self.verdicts);
         self.deliver_verdicts(outputs);
         self.router.stir_all();
+        self.admission.stir();
         if self.ticks.is_multiple_of(ANNOUNCE_TICKS) {
             self.announce_all();
         }
@@ -99,13 +100,13 @@ impl Core {
                 self.with_replica(shard, outputs, |replica, courier| {
                     replica.tick(now, avoid, courier);
                 });
-                self.tick_admission(shard);
+                self.tick_newcomer(shard);
             }
         }
     }
 
     /// Until it is a voter, a newcomer goes on asking to be taken in.
-    fn tick_admission(&mut self, shard: ShardId) {
+    fn tick_newcomer(&mut self, shard: ShardId) {
         let Some(Some(home)) = self.homes.get_mut(usize::from(shard.0)) else { return };
         let Home { member: Member::Replica(replica), id, .. } = home else { return };
         if self.ticks.is_multiple_of(PROBE_TICKS) && replica.wants_in() {

@@ -10,6 +10,7 @@ use raft::eraftpb::{ConfState, Entry, HardState};
 use super::*;
 use crate::contract::{
     CoreConfig, DiskOperation, Durability, ReadMode, SCRUB_PASS_MIN, STUB_BYTES_MIN,
+    WINDOW_BYTES_MIN,
 };
 use crate::entry::EntryBuilder;
 use crate::ids::{Formation, Index, Millis, Nanos, ReplicaId, ShardId, Term};
@@ -43,6 +44,7 @@ pub(crate) fn config() -> CoreConfig {
         scrub_bytes_per_second: 8 << 20,
         scrub_pass_min: SCRUB_PASS_MIN,
         parked_bytes_max: 1 << 20,
+        window_bytes_min: WINDOW_BYTES_MIN,
         seed: 1,
     }
 }

@@ -58,6 +58,7 @@ impl World {
             scrub_bytes_per_second: options.scrub_bytes_per_second,
             scrub_pass_min: Nanos(options.scrub_pass_min),
             parked_bytes_max: options.parked_bytes_max,
+            window_bytes_min: options.window_bytes_min,
             seed: seed ^ u64::from(core.0),
         }
     }

@@ -269,7 +269,8 @@ impl Checkers {
 
     /// Looks at what a core holds.
     pub fn weigh(&mut self, at: Address, held: Held) {
-        let asked = held.routed_bytes + held.gathered_bytes + held.proposed_bytes;
+        let asked =
+            held.delayed_bytes + held.routed_bytes + held.gathered_bytes + held.proposed_bytes;
         let is_bounded = asked <= self.asked_bytes_max
             && held.log_bytes <= LOG_BYTES_MAX
             && held.unwritten_bytes <= UNWRITTEN_BYTES_MAX

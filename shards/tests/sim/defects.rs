@@ -30,7 +30,7 @@ enum Play {
     Seeds(fn(Options) -> Options),
 }
 
-const DEFECTS: [(Defect, Play); 32] = [
+const DEFECTS: [(Defect, Play); 33] = [
     (Defect::ReusedReadContext, Play::Scenario(scenarios::LATE_CONFIRMATIONS)),
     (Defect::LeaseOfRaftRs, Play::Scenario(scenarios::PAUSED_LEADER)),
     (Defect::LeaseAfterTimeoutNow, Play::Scenario(scenarios::READ_AFTER_HANDING_OVER)),
@@ -63,11 +63,16 @@ const DEFECTS: [(Defect, Play); 32] = [
     (Defect::NewLeaderByOwnClock, Play::Scenario(scenarios::FAST_WALL_CLOCK)),
     (Defect::RidersOvertakeReads, Play::Scenario(read_order::RIDER_BEHIND_A_ROUND)),
     (Defect::DueReadsOvertaken, Play::Scenario(read_order::DUE_AND_WRITTEN_AGAIN)),
+    (Defect::HeavyWritesOvertaken, Play::Seeds(with_narrow_windows)),
 ];
 
 /// Without any reason for a key to vanish.
 fn strict(options: Options) -> Options {
     Options { keys: Keys::Strict, shard_bytes_max: 4 << 20, ..options }
+}
+
+fn with_narrow_windows(options: Options) -> Options {
+    Options { window_bytes_min: 1, ..pipelining(options) }
 }
 
 fn in_parts(options: Options) -> Options {

@@ -20,6 +20,7 @@ mod disk;
 mod faults;
 mod network;
 mod options;
+mod overload;
 mod parts;
 mod presence;
 mod promises;

@@ -17,7 +17,7 @@ use shards::contract::Lane;
 use shards::engine::frames::{Message, Messages};
 use shards::ids::{Address, NodeId};
 
-use crate::options::{Faults, MILLI, Options};
+use crate::options::{Faults, MILLI, Options, SECOND};
 use crate::random::Random;
 
 /// The two ends of a link: sender and receiver.
@@ -66,6 +66,8 @@ pub struct Network {
     delay_min: u64,
     delay_mean: u64,
     faults: Faults,
+    /// What each lane of a link between nodes carries; as much as there is if `None`.
+    pub bytes_per_second: Option<u64>,
     /// Raft messages lost, doubled and delayed.
     pub mischiefs: u64,
 }
@@ -81,6 +83,7 @@ impl Network {
             delay_min: options.delay_min,
             delay_mean: options.delay_mean,
             faults: options.faults.clone(),
+            bytes_per_second: None,
             mischiefs: 0,
         }
     }
@@ -128,7 +131,9 @@ impl Network {
         }
         if !bytes.is_empty() {
             let last = &mut link.last_arrival[usize::from(lane == Lane::Bulk)];
-            let at = (now + delay).max(*last + 1);
+            let rate = self.bytes_per_second.filter(|_| !is_local);
+            let sending = rate.map_or(0, |rate| bytes.len() as u64 * SECOND / rate);
+            let at = (now + delay).max(*last + 1) + sending;
             *last = at;
             let connection = Some(link.connection);
             arrivals.push((at, Flight { connection, bytes, ..flight }));

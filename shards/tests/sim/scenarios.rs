@@ -40,6 +40,7 @@ pub fn quiet() -> Options {
         shard_bytes_max: 1 << 20,
         request_deadline: 2 * SECOND,
         parked_bytes_max: 1 << 20,
+        window_bytes_min: 1 << 30,
         delay_min: 100 * MICRO,
         delay_mean: 100 * MICRO,
         gather_max: 10 * MICRO,

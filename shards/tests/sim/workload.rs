@@ -124,6 +124,8 @@ pub struct Workload {
     pub served: BTreeMap<ShardId, u64>,
     /// The longest time a request took.
     pub slowest: u64,
+    /// Replies to [`OUTSIDERS`].
+    pub for_outsiders: Vec<Reply>,
 }
 
 impl Workload {
@@ -145,6 +147,7 @@ impl Workload {
             answers: BTreeMap::new(),
             served: BTreeMap::new(),
             slowest: 0,
+            for_outsiders: Vec::new(),
         }
     }
 
@@ -640,8 +643,10 @@ impl World {
 
     /// The core at `at` answers.
     pub fn take_reply(&mut self, at: Address, reply: &Reply, value: Option<Vec<u8>>) {
-        if reply.token.connection == NOBODY {
-            return;
+        match reply.token.connection {
+            NOBODY => return,
+            OUTSIDERS.. => return self.workload.for_outsiders.push(*reply),
+            _ => {}
         }
         let place = reply.token.connection as usize;
         let sequence = reply.token.sequence;
@@ -740,6 +745,8 @@ impl World {
 
 /// The connection of requests whose replies nobody waits for.
 pub const NOBODY: u32 = u32::MAX;
+/// The first of the connections whose replies a test takes itself, and that are not judged.
+pub const OUTSIDERS: u32 = 1 << 31;
 
 /// A number that a reply must carry back, different for each request.
 fn part_of(place: usize, sequence: u32) -> u32 {
