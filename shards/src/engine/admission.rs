@@ -6,11 +6,10 @@
 //! kilobytes that does not fit waits here, where it can still be refused as not done. What its
 //! connection asks of the same shard afterwards waits behind it; all other requests pass.
 //!
-//! A request may wait for all of its time, so that a disk that stands still, or an election, costs
-//! no more errors than without a window. Once a leader's writes have missed their deadlines there
-//! is too much, and those that have waited for half of their time are refused, or sooner where the
-//! rest would not do for carrying them out. A value that comes in parts is refused at its first:
-//! further parts go before everything else, or many values would be begun and none finished.
+//! A request may wait for nearly all of its time, so that it outlasts a disk that stands still, or
+//! an election. Once a leader's writes have missed their deadlines it is *overrun*, and those are
+//! refused whose time would not do for carrying them out. No value in parts is begun then while
+//! anything else waits, or many would be begun and none finished.
 //!
 //! What it does not do: count light writes, which the driver bounds by their number, or reads.
 //!
@@ -30,19 +29,20 @@ use hashbrown::HashMap;
 
 use self::window::Window;
 use super::Core;
-use crate::command::{Command, Operation, is_encoded_part};
+use crate::command::{Command, Operation, is_encoded_part, is_encoded_transaction};
 use crate::contract::{AdmissionCounts, CoreConfig, Outputs};
 use crate::defect::{self, Defect};
 use crate::entry::EntryBuilder;
 use crate::ids::{Nanos, NodeId, ShardId, Version};
 use crate::reply::{Class, Reply, Status, Token};
 use crate::request::{Request, RequestBatch};
+use crate::transaction::RELEASE;
 
 /// A write is heavy if so many of its kind fill the least window (2 KiB).
 const HEAVY_WRITES_MAX: usize = 512;
-/// Writes should be under way for one part in so many of their time (250 ms). That is far more than
-/// a trip and a sync take, and leaves room for a window that has grown to twice its measure.
-const TARGET_PARTS: u64 = 8;
+/// Writes should queue on their way for one part in so many of their time (250 ms). That leaves
+/// room for a window that has grown to twice its measure.
+const QUEUE_PARTS: u64 = 8;
 /// How long a write took is forgotten within about so many others.
 const FADING_WRITES: u64 = 16;
 /// What waits here for all shards may be so many times what may wait for one (256 and 32 MiB).
@@ -56,14 +56,24 @@ type Leader = Option<NodeId>;
 /// Which of the two lines of a shard a request waits in. The first is served first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Line {
-    /// It goes on with a value of which parts have been taken.
-    Begun,
-    Fresh,
+    Usual,
+    /// It begins a value in parts while there is too much already.
+    Last,
+}
+
+/// How much of its value a request has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Part {
+    Whole,
+    First,
+    /// Another part, or the publication.
+    Further,
 }
 
 /// What a request takes of a window.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 struct Load {
+    part: Part,
     /// Its length if it is heavy, and otherwise zero.
     bytes: usize,
     /// As much, or more for the first part of a value, which stands for those that will follow it.
@@ -103,13 +113,14 @@ struct Admitted {
     shard: ShardId,
     leader: Leader,
     load: Load,
+    /// What the window had in it when the write had left.
+    used_bytes: usize,
     since: Nanos,
 }
 
 /// What a core has asked of one shard.
 #[derive(Debug, Default)]
 struct Share {
-    under_way_bytes: usize,
     /// Whether its last heavy write was waited for in vain. The next ones may be, too, and must not
     /// fill a window meanwhile, however long they are.
     is_in_trouble: bool,
@@ -121,6 +132,8 @@ struct Share {
 #[derive(Debug)]
 struct Way {
     window: Window,
+    /// What each shard has in the window. What it has sent to a former leader is not in its way.
+    shard_bytes: Vec<usize>,
     /// Until when it counts as having more to do than it can.
     overrun_until: Nanos,
     /// How long the slowest of the last writes took: it fades with each that follows.
@@ -128,18 +141,15 @@ struct Way {
 }
 
 impl Way {
-    fn adapt(&mut self, bytes: usize, took: Nanos) {
-        self.window.adapt(bytes, took);
+    fn adapt(&mut self, admitted: &Admitted, took: Nanos) {
+        self.window.adapt(admitted.load.bytes, admitted.used_bytes, took);
         self.slowest = took.max(Nanos(self.slowest.0 - self.slowest.0 / FADING_WRITES));
     }
 
-    /// How much of its time a write must have left to be sent.
-    fn reserve(&self, now: Nanos, request_deadline: Nanos) -> Nanos {
-        if now >= self.overrun_until {
-            return Nanos(0);
-        }
+    /// How much of its time a write must have left to be sent, while there are too many.
+    fn reserve(&self, request_deadline: Nanos) -> Nanos {
         // Where even the least window takes long, only what has just come can be in time.
-        let (least, most) = (request_deadline.0 / 2, request_deadline.0 / 16 * 15);
+        let (least, most) = (request_deadline.0 / 8 * 3, request_deadline.0 / 16 * 15);
         Nanos((self.slowest.0 / 2 * 3).clamp(least, most))
     }
 }
@@ -225,47 +235,60 @@ impl Admission {
     }
 
     fn settle(&mut self, admitted: Admitted, status: Option<Status>, now: Nanos) {
-        let Admitted { shard, leader, load, since } = admitted;
+        let Admitted { shard, leader, load, since, .. } = admitted;
+        let shard = usize::from(shard.0);
         let is_in_vain = status == Some(Status::DeadlinePassed);
         // A refusal, or a link that has broken, says nothing of how long the way takes.
         if is_in_vain || status.is_some_and(|status| status.class() == Class::Done) {
-            self.way(leader).adapt(load.bytes, Nanos(now.0.saturating_sub(since.0)));
-            self.shares[usize::from(shard.0)].is_in_trouble = is_in_vain;
+            let least = if is_in_vain { self.request_deadline.0 / 2 } else { 0 };
+            self.way(leader).adapt(&admitted, Nanos(now.0.saturating_sub(since.0).max(least)));
+            self.shares[shard].is_in_trouble = is_in_vain;
         }
         if is_in_vain {
             self.note_overrun(leader, now);
         }
-        self.way(leader).window.release(load.weight_bytes);
-        self.shares[usize::from(shard.0)].under_way_bytes -= load.weight_bytes;
+        let way = self.way(leader);
+        way.window.release(load.weight_bytes);
+        way.shard_bytes[shard] -= load.weight_bytes;
         self.stir();
     }
 
     fn way(&mut self, leader: Leader) -> &mut Way {
-        let target = Nanos(self.request_deadline.0 / TARGET_PARTS);
-        let window = Window::new(self.window_bytes_min, target);
-        self.ways.entry(leader).or_insert(Way {
-            window,
+        self.ways.entry(leader).or_insert_with(|| Way {
+            window: Window::new(
+                self.window_bytes_min,
+                Nanos(self.request_deadline.0 / QUEUE_PARTS),
+            ),
+            shard_bytes: vec![0; self.shares.len()],
             overrun_until: Nanos(0),
             slowest: Nanos(0),
         })
+    }
+
+    fn is_overrun(&self, leader: Leader, now: Nanos) -> bool {
+        self.ways.get(&leader).is_some_and(|way| now < way.overrun_until)
     }
 
     fn note_overrun(&mut self, leader: Leader, now: Nanos) {
         self.way(leader).overrun_until = Nanos(now.0 + self.request_deadline.0);
     }
 
-    /// The line for a command, unless its connection waits in another, and what it weighs.
-    fn classify(&self, request: &Request, encoded: &[u8]) -> (Line, Load) {
-        let is_heavy = !request.is_read && encoded.len() >= self.heavy_bytes_min;
+    /// What a command takes of a window.
+    fn weigh(&self, request: &Request, encoded: &[u8]) -> Load {
+        // What fills the window may be held back until a release has come.
+        let is_release = is_encoded_transaction(encoded)
+            && Command::key(encoded).is_ok_and(|(key, _)| key == RELEASE);
+        let is_heavy = !request.is_read && encoded.len() >= self.heavy_bytes_min && !is_release;
         let bytes = if is_heavy { encoded.len() } else { 0 };
-        let part = is_encoded_part(encoded).then(|| Command::decode(encoded).ok()).flatten();
-        match part.map(|(command, _)| command.operation) {
+        let command = is_encoded_part(encoded).then(|| Command::decode(encoded).ok()).flatten();
+        let (part, weight_bytes) = match command.map(|(command, _)| command.operation) {
             Some(Operation::Stage { stage: Version(0), .. }) => {
-                (Line::Fresh, Load { bytes, weight_bytes: bytes.max(self.window_bytes_min / 2) })
+                (Part::First, bytes.max(self.window_bytes_min / 2))
             }
-            Some(_) => (Line::Begun, Load { bytes, weight_bytes: bytes }),
-            None => (Line::Fresh, Load { bytes, weight_bytes: bytes }),
-        }
+            Some(_) => (Part::Further, bytes),
+            None => (Part::Whole, bytes),
+        };
+        Load { part, bytes, weight_bytes }
     }
 
     /// Lets a request leave if it is light or has room, and says whether it does.
@@ -274,16 +297,17 @@ impl Admission {
             return true;
         }
         let shard = request.shard;
-        let Share { under_way_bytes, is_in_trouble, .. } = self.shares[usize::from(shard.0)];
-        let window = &mut self.way(leader).window;
-        if !window.has_room(under_way_bytes) {
+        let is_in_trouble = self.shares[usize::from(shard.0)].is_in_trouble;
+        let Way { window, shard_bytes, .. } = self.way(leader);
+        let shard_bytes = &mut shard_bytes[usize::from(shard.0)];
+        if !window.has_room(*shard_bytes) {
             return false;
         }
         let weight_bytes_max = if is_in_trouble { window.half_bytes() } else { usize::MAX };
         let load = Load { weight_bytes: load.weight_bytes.min(weight_bytes_max), ..load };
-        window.take(load.weight_bytes);
-        self.shares[usize::from(shard.0)].under_way_bytes += load.weight_bytes;
-        let admitted = Admitted { shard, leader, load, since: now };
+        let used_bytes = window.take(load.weight_bytes);
+        *shard_bytes += load.weight_bytes;
+        let admitted = Admitted { shard, leader, load, used_bytes, since: now };
         // Tokens are their sender's business. Of two that are the same, the later one counts.
         if let Some(former) = self.under_way.insert(request.token, admitted) {
             self.settle(former, None, now);
@@ -345,9 +369,14 @@ impl Admission {
         let &Waiting { request, load, deadline, .. } =
             self.shares[usize::from(shard.0)].lines[line as usize].front()?;
         let request_deadline = self.request_deadline;
-        let reserve = match leader.is_some() && line == Line::Fresh && load.weight_bytes > 0 {
-            true => self.way(leader).reserve(now, request_deadline),
-            false => Nanos(0),
+        let may_give_way = load.weight_bytes > 0 && load.part != Part::Further;
+        let reserve = match leader {
+            None => Nanos(0),
+            Some(_) if may_give_way && self.is_overrun(leader, now) => {
+                self.way(leader).reserve(request_deadline)
+            }
+            // Requests that are forwarded together are given up together.
+            Some(_) => Nanos(request_deadline.0 / QUEUE_PARTS),
         };
         if now.0 + reserve.0 < deadline.0 {
             let leaves = self.try_to_leave(&request, load, leader, now);
@@ -379,14 +408,16 @@ impl Core {
         outputs: &mut Outputs,
     ) -> bool {
         let admission = &mut self.admission;
-        let (mut line, load) = admission.classify(request, batch.command_bytes(request));
+        let load = admission.weigh(request, batch.command_bytes(request));
+        let leader = self.router.view(request.shard).leader;
+        let comes_last = load.part == Part::First && admission.is_overrun(leader, self.clock);
+        let mut line = if comes_last { Line::Last } else { Line::Usual };
         match admission.connections.get(&(request.token.connection, request.shard)) {
             Some(&(taken, _)) if !defect::is(Defect::HeavyWritesOvertaken) => line = taken,
             _ if load.weight_bytes == 0 => return true,
             // Room that has just become free is for those who have waited.
             _ if admission.is_stirred => {}
             _ => {
-                let leader = self.router.view(request.shard).leader;
                 if admission.try_to_leave(request, load, leader, self.clock) {
                     return true;
                 }
@@ -410,7 +441,7 @@ impl Core {
         if !std::mem::take(&mut self.admission.is_stirred) {
             return;
         }
-        let (mut from, mut sent_bytes) = ((Line::Begun, 0), 0);
+        let (mut from, mut sent_bytes) = ((Line::Usual, 0), 0);
         while let Some((&(line, number), &shard)) = self.admission.heads.range(from..).next() {
             if sent_bytes >= TURN_BYTES_MAX {
                 return self.admission.stir();

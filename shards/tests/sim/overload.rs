@@ -285,3 +285,13 @@ fn a_leader_that_stands_still_holds_up_no_writes_for_others() {
     let others = &play.write(SECOND)[&VALUE.len()];
     assert!(others.stored_bytes > 0 && others.slowest < 100 * MILLI, "{others:?}");
 }
+
+#[test]
+fn writes_for_a_leader_that_stands_still_do_not_keep_later_ones_from_the_next() {
+    let mut play = Play::new(Options { shards: 1, ..scaled() });
+    play.stage.world.freeze(at(1), 4 * SECOND);
+    play.writers.push(Writer::new(2, 0, VALUE.len()));
+    play.write(SECOND / 2);
+    play.writers.push(Writer::new(2, 0, VALUE.len() - 1));
+    assert!(play.write(SECOND)[&(VALUE.len() - 1)].stored_bytes > 0);
+}
