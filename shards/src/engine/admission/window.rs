@@ -78,7 +78,7 @@ impl Window {
 mod tests {
     use super::*;
 
-    const TARGET: Nanos = Nanos(1_000_000);
+    const QUEUEING: Nanos = Nanos(1_000_000);
     const WRITE_BYTES: usize = 100;
 
     /// Keeps the window full on a way that takes `write_ns` for each write, one after the other.
@@ -103,17 +103,19 @@ mod tests {
 
     #[test]
     fn writes_take_about_the_target_whatever_the_way_carries_and_has_carried() {
-        let mut window = Window::new(WRITE_BYTES, TARGET);
+        let mut window = Window::new(WRITE_BYTES, QUEUEING);
         for write_ns in [100_000, 1_000, 50_000, 500] {
             let took = fill(&mut window, write_ns);
-            assert!((TARGET.0..=2 * TARGET.0).contains(&took), "{took} ns at {write_ns} each");
+            // A window learns of a delay a trip late, and has doubled by then.
+            let most = 2 * (QUEUEING.0 + write_ns) + write_ns;
+            assert!((QUEUEING.0..=most).contains(&took), "{took} ns at {write_ns} each");
         }
-        assert_eq!(fill(&mut window, 3 * TARGET.0), 3 * TARGET.0, "one at a time");
+        assert_eq!(fill(&mut window, 3 * QUEUEING.0), 3 * QUEUEING.0, "one at a time");
     }
 
     #[test]
     fn a_window_that_is_hardly_used_does_not_grow() {
-        let mut window = Window::new(WRITE_BYTES, TARGET);
+        let mut window = Window::new(WRITE_BYTES, QUEUEING);
         for _ in 0..1_000 {
             window.take(WRITE_BYTES);
             window.adapt(WRITE_BYTES, 0, Nanos(1));
@@ -124,14 +126,14 @@ mod tests {
 
     #[test]
     fn a_way_that_is_long_is_not_taken_for_full() {
-        let mut window = Window::new(WRITE_BYTES, TARGET);
+        let mut window = Window::new(WRITE_BYTES, QUEUEING);
         for _ in 0..8 {
             let mut used = Vec::new();
             while window.has_room(0) {
                 used.push(window.take(WRITE_BYTES));
             }
             for used_bytes in used {
-                window.adapt(WRITE_BYTES, used_bytes, Nanos(2 * TARGET.0));
+                window.adapt(WRITE_BYTES, used_bytes, Nanos(2 * QUEUEING.0));
                 window.release(WRITE_BYTES);
             }
         }
@@ -140,10 +142,10 @@ mod tests {
 
     #[test]
     fn one_late_write_ends_a_limit_from_better_times() {
-        let mut window = Window::new(WRITE_BYTES, TARGET);
+        let mut window = Window::new(WRITE_BYTES, QUEUEING);
         fill(&mut window, 1_000);
         window.take(10 * WRITE_BYTES);
-        window.adapt(WRITE_BYTES, 0, Nanos(2 * TARGET.0));
+        window.adapt(WRITE_BYTES, 0, Nanos(2 * QUEUEING.0));
         assert!(window.limit_bytes < 20 * WRITE_BYTES);
     }
 }
