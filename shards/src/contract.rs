@@ -52,7 +52,7 @@ pub enum ReadMode {
 
 /// Log entries that are shorter are cheaper to copy a few times than to keep in two places.
 pub const STUB_BYTES_MIN: usize = 16 << 10;
-/// The longest value that travels whole. With less under way, no link would carry less.
+/// The least window for heavy writes: as much as the longest value that travels whole.
 pub const WINDOW_BYTES_MIN: usize = 1 << 20;
 /// Default of [`CoreConfig::scrub_pass_min`]: 5 s.
 pub const SCRUB_PASS_MIN: Nanos = Nanos(5_000_000_000);

@@ -8,8 +8,8 @@
 //!
 //! A request may wait for nearly all of its time, so that it outlasts a disk that stands still, or
 //! an election. Once a leader's writes have missed their deadlines it is *overrun*, and those are
-//! refused whose time would not do for carrying them out. No value in parts is begun then while
-//! anything else waits, or many would be begun and none finished.
+//! refused whose time would not do for carrying them out. First parts of values are served after
+//! everything else then, or many values would be begun and none finished.
 //!
 //! What it does not do: count light writes, which the driver bounds by their number, or reads.
 //!
