@@ -83,7 +83,9 @@ struct Batch {
     shard: ShardId,
     to: Address,
     lane: Lane,
+    /// No request that still needs an answer has an earlier one.
     deadline: Nanos,
+    /// Requests that are neither answered nor returned.
     unanswered: usize,
     bytes: Vec<u8>,
     items: Vec<Sent>,
@@ -97,6 +99,26 @@ impl Batch {
             let item = &self.items[ordinal];
             (item, &self.bytes[start as usize..item.end as usize])
         })
+    }
+
+    /// Answers the requests whose time is over. The others keep theirs: one that has waited for a
+    /// leader or a window travels with some that have just come.
+    fn expire(&mut self, now: Nanos, verdicts: &mut Vec<Verdict>) {
+        self.deadline = Nanos(u64::MAX);
+        for sent in self.items.iter_mut().filter(|sent| !sent.answered) {
+            if sent.deadline > now {
+                self.deadline = self.deadline.min(sent.deadline);
+                continue;
+            }
+            let status = match (sent.is_read, sent.returned) {
+                (true, _) => Status::ReadTimeout,
+                (false, true) => Status::NoLeader,
+                (false, false) => Status::DeadlinePassed,
+            };
+            verdicts.push((sent.token, status));
+            self.unanswered -= usize::from(!sent.returned);
+            sent.answered = true;
+        }
     }
 }
 
@@ -580,7 +602,7 @@ impl Router {
     fn lose(&mut self, lost: Vec<u64>, verdicts: &mut Vec<Verdict>) {
         let overtakers = self.overtakers(&lost);
         for id in lost.into_iter().rev() {
-            self.give_up(id, Status::LinkLost, &overtakers, verdicts);
+            self.give_up(id, &overtakers, verdicts);
         }
     }
 
@@ -610,13 +632,7 @@ impl Router {
 
     /// Ends a batch whose answers will not be waited for. Of what was sent, writes have an unknown
     /// fate; reads go around again, unless a later one of `overtakers` is their connection's.
-    fn give_up(
-        &mut self,
-        id: u64,
-        status: Status,
-        overtakers: &Overtakers,
-        verdicts: &mut Vec<Verdict>,
-    ) {
+    fn give_up(&mut self, id: u64, overtakers: &Overtakers, verdicts: &mut Vec<Verdict>) {
         let was_sent = !self.filled.contains(&id);
         if let Some(batch) = self.batches.get_mut(&id)
             && was_sent
@@ -631,8 +647,8 @@ impl Router {
                 }
                 if !sent.is_read {
                     sent.answered = true;
-                    verdicts.push((sent.token, status));
-                } else if status == Status::DeadlinePassed || is_followed(sent) {
+                    verdicts.push((sent.token, Status::LinkLost));
+                } else if is_followed(sent) {
                     sent.answered = true;
                     verdicts.push((sent.token, Status::ReadTimeout));
                 }
@@ -647,7 +663,7 @@ impl Router {
         let under_way: Vec<u64> = self.batches.keys().copied().collect();
         let overtakers = self.overtakers(&under_way);
         for id in under_way.into_iter().rev() {
-            self.give_up(id, Status::LinkLost, &overtakers, verdicts);
+            self.give_up(id, &overtakers, verdicts);
         }
         for (shard, route) in self.routes.iter_mut().enumerate() {
             for parked in route.parked.drain(..) {
@@ -659,10 +675,17 @@ impl Router {
 
     /// Ends what has waited past its deadline.
     pub fn expire(&mut self, now: Nanos, verdicts: &mut Vec<Verdict>) {
-        let overdue: Vec<u64> =
-            self.batches.iter().filter(|(_, b)| b.deadline <= now).map(|(&id, _)| id).collect();
-        for id in overdue.into_iter().rev() {
-            self.give_up(id, Status::DeadlinePassed, &Overtakers::new(), verdicts);
+        let mut ended = Vec::new();
+        for (&id, batch) in self.batches.iter_mut().filter(|(_, batch)| batch.deadline <= now) {
+            // What was not sent yet goes back to the queue, and ends there as not done.
+            let was_sent = !self.filled.contains(&id);
+            if was_sent {
+                batch.expire(now, verdicts);
+            }
+            ended.extend((!was_sent || batch.unanswered == 0).then_some(id));
+        }
+        for id in ended.into_iter().rev() {
+            self.close(id);
         }
         for &shard in &self.waiting {
             let route = &mut self.routes[usize::from(shard.0)];
@@ -751,6 +774,41 @@ mod tests {
             let parked = router.routes[0].parked.iter().map(|parked| parked.token.connection);
             assert!(parked.eq((2..=3).take(2 - usize::from(is_alone))), "others go around again");
         }
+    }
+
+    #[test]
+    fn requests_that_travel_together_have_their_own_deadlines() {
+        let mut outbox = outbox();
+        let mut router = Router::new(at(2), 1, 1 << 20, 0);
+        assert!(router.observe(SHARD, view(4, Some(1))));
+        let requests =
+            [(10, false), (10, true), (10, false), (20, false), (20, false), (30, false)];
+        for (connection, (deadline, is_read)) in (0..).zip(requests) {
+            let token = Token { connection, ..Token::default() };
+            let (origin, deadline) = (Origin::Local(token), Nanos(deadline));
+            let parcel = Parcel { origin, ordered: false, is_read, command: &[1; 9], deadline };
+            assert_eq!(router.route(SHARD, token, &parcel, &outbox), Ok(()));
+        }
+        router.seal(&mut outbox);
+        let expire = |router: &mut Router, now| {
+            let mut verdicts = Vec::new();
+            router.expire(Nanos(now), &mut verdicts);
+            verdicts.iter().map(|(token, status)| (token.connection, *status)).collect::<Vec<_>>()
+        };
+        for returned in [2, 5] {
+            assert_eq!(router.answer(0, at(1), returned, Status::NotLeader), None);
+        }
+        assert_eq!(
+            expire(&mut router, 10),
+            [(0, Status::DeadlinePassed), (1, Status::ReadTimeout), (2, Status::NoLeader)]
+        );
+        assert_eq!(router.answer(0, at(1), 0, Status::Ok), None, "it has had its answer");
+        assert!(router.answer(0, at(1), 3, Status::Ok).is_some());
+        assert_eq!(expire(&mut router, 19), []);
+        assert_eq!(expire(&mut router, 20), [(4, Status::DeadlinePassed)]);
+        assert_eq!(router.routes[0].parked.len(), 1, "the last one goes around again");
+        assert_eq!(expire(&mut router, 30), [(5, Status::NoLeader)]);
+        assert!(router.is_clear(SHARD) && router.held_bytes() == 0);
     }
 
     #[test]
