@@ -101,7 +101,8 @@ pub struct CoreConfig {
     /// none. Default [`STUB_BYTES_MIN`].
     pub stub_bytes_min: usize,
     /// Encoded bytes of requests that may wait for leaders on this core; those of one shard take at
-    /// most half. Default 64 MiB.
+    /// most half. As many of one shard may wait for a window, and eight times that of all shards.
+    /// Default 64 MiB.
     pub parked_bytes_max: usize,
     /// Bytes of heavy writes that this core may have under way to a leader however long they take;
     /// at least one. Writes are heavy from a 512th of it on. Default [`WINDOW_BYTES_MIN`].

@@ -287,7 +287,7 @@ impl Core {
             let request = batch.requests()[number];
             let shard = request.shard;
             assert!(self.router.has(shard), "a request for shard {shard}, which does not exist");
-            if self.admission.concerns(batch.command_bytes(&request).len())
+            if self.admission.concerns(shard, batch.command_bytes(&request).len())
                 && !self.admit(&request, batch, deadline, outputs)
             {
                 continue;

@@ -21,6 +21,8 @@
 //! - Each line that is not empty is in `heads`, under the number of its first request.
 //! - Unless it is stirred, no first request of a line has room.
 
+#[cfg(test)]
+mod tests;
 mod window;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -197,8 +199,9 @@ impl Admission {
 
     /// Whether a request of so many bytes has to [ask](Core::admit).
     #[inline]
-    pub fn concerns(&self, command_bytes: usize) -> bool {
-        command_bytes >= self.heavy_bytes_min || self.waiting_bytes > 0
+    pub fn concerns(&self, shard: ShardId, command_bytes: usize) -> bool {
+        command_bytes >= self.heavy_bytes_min
+            || self.waiting_bytes > 0 && self.shares[usize::from(shard.0)].waiting_bytes > 0
     }
 
     /// Bytes of requests that wait here.
@@ -375,7 +378,7 @@ impl Admission {
             Some(_) if may_give_way && self.is_overrun(leader, now) => {
                 self.way(leader).reserve(request_deadline)
             }
-            // Requests that are forwarded together are given up together.
+            // With less time than it may queue on its way it would end as unknown.
             Some(_) => Nanos(request_deadline.0 / QUEUE_PARTS),
         };
         if now.0 + reserve.0 < deadline.0 {

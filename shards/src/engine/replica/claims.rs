@@ -39,6 +39,8 @@ pub(super) struct Claims {
     claimants: Vec<Claimant>,
     /// The one among them whose claim is proposed.
     holder: Option<Claimant>,
+    /// The last tick without any: for what a write has waited before, they are not to blame.
+    unclaimed_at: Nanos,
     rests_until: Option<Nanos>,
     request_deadline: Nanos,
 }
@@ -46,7 +48,8 @@ pub(super) struct Claims {
 impl Claims {
     /// None, where requests have so much time.
     pub fn new(request_deadline: Nanos) -> Self {
-        Claims { claimants: Vec::new(), holder: None, rests_until: None, request_deadline }
+        let (claimants, unclaimed_at) = (Vec::new(), Nanos(0));
+        Claims { claimants, holder: None, unclaimed_at, rests_until: None, request_deadline }
     }
 
     /// Whether what is gathered has to wait.
@@ -81,10 +84,13 @@ impl Claims {
     /// Looks at the clock, and at the oldest of what is gathered.
     pub fn tick(&mut self, now: Nanos, oldest: Option<&Gathered>) {
         self.rests_until.take_if(|until| *until <= now);
+        if self.claimants.is_empty() {
+            self.unclaimed_at = now;
+        }
         let Some(oldest) = oldest.filter(|_| self.is_held()) else { return };
         let came = oldest.waiting.earliest().0.saturating_sub(self.request_deadline.0);
         let wait_max = WAIT_MAX.0.min(self.request_deadline.0 / DEADLINE_PARTS);
-        if now.0.saturating_sub(came) >= wait_max {
+        if now.0.saturating_sub(came.max(self.unclaimed_at.0)) >= wait_max {
             self.clear();
             self.rests_until = Some(Nanos(now.0 + REST_WAITS * wait_max));
         }

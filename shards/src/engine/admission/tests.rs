@@ -1,0 +1,202 @@
+//! What waits for a window, on a core that is alone and whose disk answers when it is told to.
+//!
+//! What windows do for links that are overrun is shown in the simulator.
+
+use crate::command::{Command, Expiry, Operation, PART_BYTES_MIN, SetCondition};
+use crate::contract::{
+    AdmissionCounts, CoreConfig, DiskError, DiskOperation, Durability, Input, Now, Outputs,
+};
+use crate::engine::Core;
+use crate::ids::{CoreIndex, NodeId, ShardId, Version};
+use crate::placement::Placement;
+use crate::reply::{Status, Token};
+use crate::request::RequestBatch;
+use crate::transaction::{CLAIM, RELEASE, without_effect};
+use crate::wal::tests::config;
+
+const SHARDS: u16 = 10;
+const WINDOW_BYTES: usize = 64 << 10;
+/// Five of these may wait for a shard, and forty-four on the core.
+const HEAVY: &[u8] = &[7; 10_000];
+const PARKED_BYTES_MAX: usize = 112_000;
+/// One of these fills the window.
+const FILLING: &[u8] = &[7; WINDOW_BYTES];
+
+struct Lone {
+    engine: Core,
+    now: Now,
+    outputs: Outputs,
+}
+
+impl Lone {
+    fn leading() -> Self {
+        let engine = Core::new(CoreConfig {
+            node: NodeId(1),
+            core: CoreIndex(0),
+            cores: 1,
+            placement: Placement::new(vec![NodeId(1)], SHARDS).expect("a layout"),
+            durability: Durability::Fsync,
+            window_bytes_min: WINDOW_BYTES,
+            parked_bytes_max: PARKED_BYTES_MAX,
+            ..config()
+        });
+        let mut lone = Lone { engine, now: Now::default(), outputs: Outputs::default() };
+        for _ in 0..100 {
+            lone.tick(1);
+            lone.sync(Ok(()));
+        }
+        assert!((0..SHARDS).all(|shard| lone.engine.leads(ShardId(shard))));
+        lone
+    }
+
+    fn step(&mut self, input: Input<'_>) {
+        self.engine.step(self.now, input, &mut self.outputs);
+    }
+
+    fn tick(&mut self, ticks: u64) {
+        for _ in 0..ticks {
+            self.now.monotonic.0 += self.engine.config.tick.0;
+            self.step(Input::EndOfTurn);
+        }
+    }
+
+    /// Lets the time of a request pass.
+    fn miss_deadline(&mut self) {
+        self.tick(self.engine.config.request_deadline.0 / self.engine.config.tick.0 + 1);
+    }
+
+    /// Lets one write of the log end so.
+    fn sync(&mut self, result: Result<(), DiskError>) {
+        self.step(Input::WriteLog);
+        for operation in std::mem::take(&mut self.outputs.disk) {
+            let DiskOperation::Write { id, .. } = operation else { continue };
+            self.step(Input::Disk { id, result: result.clone() });
+        }
+        self.step(Input::EndOfTurn);
+    }
+
+    /// Lets the disk do all there is, and returns the answers.
+    fn catch_up(&mut self) -> Vec<(u32, Status)> {
+        (0..20).for_each(|_| self.sync(Ok(())));
+        self.answers()
+    }
+
+    fn ask(&mut self, connection: u32, shard: u16, key: &[u8], operation: Operation<'_>) {
+        let mut batch = RequestBatch::default();
+        let token = Token { connection, ..Token::default() };
+        batch.push(ShardId(shard), token, false, &Command { key, operation });
+        self.step(Input::Requests(&mut batch));
+        self.step(Input::EndOfTurn);
+    }
+
+    fn set(&mut self, connection: u32, shard: u16, value: &[u8]) {
+        self.ask(connection, shard, b"key", set(value));
+    }
+
+    /// Who was answered what since the last time.
+    fn answers(&mut self) -> Vec<(u32, Status)> {
+        let replies = std::mem::take(&mut self.outputs.replies).headers;
+        replies.iter().map(|reply| (reply.token.connection, reply.status)).collect()
+    }
+
+    fn delayed(&self) -> u64 {
+        self.engine.admission_counts().delayed
+    }
+}
+
+fn set(value: &[u8]) -> Operation<'_> {
+    let (condition, expiry) = (SetCondition::Always, Expiry::Never);
+    Operation::Set { value, flags: 0, condition, expiry, return_old: false }
+}
+
+#[test]
+fn what_waits_is_bounded_for_a_shard_and_for_the_core() {
+    let mut lone = Lone::leading();
+    lone.set(0, 0, FILLING);
+    for (shard, taken) in (0..SHARDS).zip([5, 5, 5, 5, 5, 5, 5, 5, 4, 0]) {
+        let connections = (0..6).map(|number| 10 * u32::from(shard + 1) + number);
+        connections.clone().for_each(|connection| lone.set(connection, shard, HEAVY));
+        let refused = connections.skip(taken).map(|connection| (connection, Status::Overloaded));
+        assert_eq!(lone.answers(), refused.collect::<Vec<_>>());
+    }
+    assert_eq!(lone.engine.admission_counts(), AdmissionCounts { delayed: 44, refused: 16 });
+    let answers = lone.catch_up();
+    assert!(answers.len() == 45 && answers.iter().all(|(_, status)| *status == Status::Ok));
+    assert_eq!(lone.engine.admission.waiting_bytes(), 0);
+}
+
+#[test]
+fn a_light_request_waits_only_behind_its_own_connection_and_shard() {
+    let mut lone = Lone::leading();
+    lone.set(0, 0, FILLING);
+    lone.set(1, 0, HEAVY);
+    lone.set(2, 0, b"light");
+    lone.set(1, 1, b"light");
+    assert_eq!(lone.delayed(), 1);
+    lone.set(1, 0, b"light");
+    assert_eq!(lone.delayed(), 2);
+}
+
+#[test]
+fn what_waits_is_refused_as_not_done_when_the_log_fails() {
+    let mut lone = Lone::leading();
+    lone.set(0, 0, FILLING);
+    lone.set(1, 1, HEAVY);
+    lone.sync(Err(DiskError("no room".into())));
+    assert!(lone.answers().contains(&(1, Status::ShuttingDown)));
+    assert_eq!(lone.engine.admission.waiting_bytes(), 0);
+}
+
+#[test]
+fn a_shard_whose_write_was_in_vain_leaves_room_for_others() {
+    let mut lone = Lone::leading();
+    lone.set(0, 0, FILLING);
+    lone.miss_deadline();
+    assert_eq!(lone.answers(), [(0, Status::DeadlinePassed)]);
+    lone.set(1, 0, FILLING);
+    lone.set(2, 1, HEAVY);
+    assert_eq!(lone.delayed(), 0);
+}
+
+#[test]
+fn values_are_begun_in_their_turn_unless_the_leader_is_overrun() {
+    for (is_overrun, order) in [(false, [1, 2, 3]), (true, [1, 3, 2])] {
+        let mut lone = Lone::leading();
+        if is_overrun {
+            lone.set(0, 1, FILLING);
+            lone.miss_deadline();
+            lone.answers();
+        }
+        lone.set(1, 0, FILLING);
+        let (total, value) = (WINDOW_BYTES as u32, &HEAVY[..PART_BYTES_MIN]);
+        lone.ask(2, 0, b"long", Operation::Stage { stage: Version(0), offset: 0, total, value });
+        lone.set(3, 0, HEAVY);
+        assert_eq!(lone.catch_up(), order.map(|connection| (connection, Status::Ok)));
+    }
+}
+
+#[test]
+fn a_release_does_not_wait_for_the_writes_that_wait_for_it() {
+    let mut lone = Lone::leading();
+    lone.ask(0, 0, CLAIM, Operation::Transaction { commands: &without_effect() });
+    lone.set(1, 0, FILLING);
+    assert_eq!(lone.catch_up(), [(0, Status::Ok)]);
+    let mut commands = Vec::new();
+    Command { key: b"key", operation: set(HEAVY) }.encode(&mut commands);
+    lone.ask(0, 0, RELEASE, Operation::Transaction { commands: &commands });
+    assert_eq!(lone.catch_up(), [(0, Status::Ok), (1, Status::Ok)]);
+}
+
+#[test]
+fn a_claim_does_not_lapse_for_what_a_write_has_waited_before_it() {
+    let mut lone = Lone::leading();
+    lone.set(0, 0, FILLING);
+    lone.set(1, 0, HEAVY);
+    lone.tick(6);
+    lone.ask(2, 0, CLAIM, Operation::Transaction { commands: &without_effect() });
+    assert_eq!(lone.catch_up(), [(0, Status::Ok), (2, Status::Ok)]);
+    lone.tick(3);
+    assert_eq!(lone.catch_up(), [], "the claim holds");
+    lone.tick(1);
+    assert_eq!(lone.catch_up(), [(1, Status::Ok)], "but no longer than any other");
+}
