@@ -223,10 +223,24 @@ impl Cluster {
         }
     }
 
-    /// SIGSTOP.
+    /// SIGSTOP; returns when all threads of the node have stopped, or it has ended. One of them
+    /// takes the signal, and the others go on until that one has had a CPU.
     pub fn stop(&mut self, node: u16) {
         self.signal(node, libc::SIGSTOP);
         self.node(node).is_stopped = true;
+        let Some(child) = &self.node(node).child else { return };
+        let events = libc::WSTOPPED | libc::WEXITED | libc::WNOWAIT | libc::WNOHANG;
+        let began = Instant::now();
+        // SAFETY: zeros are a valid `siginfo_t`, which is all that the call writes to. The child
+        // is left to be waited for.
+        let runs = || unsafe {
+            let mut event: libc::siginfo_t = std::mem::zeroed();
+            libc::waitid(libc::P_PID, child.id(), &mut event, events) == 0 && event.si_pid() == 0
+        };
+        while runs() {
+            assert!(began.elapsed() < START_DEADLINE, "node {node} does not stop");
+            pause(Duration::from_millis(1));
+        }
     }
 
     /// SIGCONT.
@@ -290,6 +304,13 @@ impl Cluster {
     pub fn document(&self, node: u16, path: &str) -> Option<Value> {
         let (code, body) = http::get(self.socket(node, HTTP_PORT), path)?;
         (code == 200).then(|| serde_json::from_str(&body).ok())?
+    }
+
+    /// The sum of a node's metrics of that name.
+    pub fn metric(&self, node: u16, name: &str) -> Option<f64> {
+        let (_, body) = http::get(self.socket(node, HTTP_PORT), "/metrics")?;
+        let samples = body.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
+        samples.map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
     }
 
     /// Whether a node says that it is ready.

@@ -3,18 +3,19 @@
 //! A leader stays in office because its followers hear of it. What tells them must not wait behind
 //! the megabytes that the same node sends them, however slow the link is: neither behind entries of
 //! the log nor behind what clients ask of another node than the leader. And a node that is too slow
-//! to follow stays linked to the others, for whoever has it for its door to the cluster.
+//! to follow stays linked to the others, for whoever has it for its door to the cluster. Of more
+//! than the links carry, the rest is refused.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crate::cluster::{ANY_CORE_PORT, CORE_PORT, Cluster, Durability, Shape, pairs, pause};
 use crate::proxy::Rule;
-use crate::wire::{self, Resp};
+use crate::wire::{self, Resp, Value};
 
 /// What a connection carries, in bytes per second.
 const LINK_BYTES_PER_SECOND: u64 = 5 << 20;
@@ -158,4 +159,76 @@ fn a_node_that_is_too_slow_to_follow_passes_on_what_it_is_asked() {
         "{written} values of {VALUE_BYTES} bytes, and {passed_on} small ones through the node"
     );
     assert!(written > 0, "no value got through");
+}
+
+/// How the writes of some clients have ended.
+#[derive(Debug, Default)]
+struct Outcomes {
+    acknowledged: AtomicUsize,
+    refused: AtomicUsize,
+    unknown: AtomicUsize,
+}
+
+impl Outcomes {
+    fn take(&self) -> [usize; 3] {
+        [&self.acknowledged, &self.refused, &self.unknown]
+            .map(|count| count.swap(0, Ordering::Relaxed))
+    }
+}
+
+/// Writes numbered values to a key that `node` serves, and holds each answer against what is read.
+fn write_and_verify(number: usize, node: SocketAddr, outcomes: &Outcomes, stop: &AtomicBool) {
+    let connection = wire::connect(node, ANSWER_DEADLINE).expect("the node takes connections");
+    let mut connection = Resp::over(connection);
+    let mut call = |arguments: &[&[u8]]| connection.call(arguments).expect("an answer");
+    let mut keys = (0..).map(|attempt| format!("numbered:{number}:{attempt}").into_bytes());
+    let key = keys.find(|key| call(&[b"SET", key, b"-"]).is_ok()).expect("it leads some");
+    let mut value = vec![0; VALUE_BYTES / 4];
+    for attempt in (0..u64::MAX).take_while(|_| !stop.load(Ordering::Relaxed)) {
+        let mark = attempt.to_le_bytes();
+        value[..mark.len()].copy_from_slice(&mark);
+        let (count, is_stored) = match call(&[b"SET", &key, &value]) {
+            answer if answer.is_ok() => (&outcomes.acknowledged, Some(true)),
+            answer if answer.error().starts_with("TRYAGAIN") => (&outcomes.refused, Some(false)),
+            // A stall of the machine has cost the node its office.
+            answer if answer.error().starts_with("MOVED") => return,
+            _ => (&outcomes.unknown, None),
+        };
+        count.fetch_add(1, Ordering::Relaxed);
+        if let Some(is_stored) = is_stored
+            && let Value::Bulk(read) = call(&[b"GETRANGE", &key, b"0", b"7"])
+        {
+            assert_eq!(read == mark, is_stored, "attempt {attempt} of writer {number}: {read:?}");
+        }
+    }
+}
+
+#[test]
+fn of_more_than_the_links_carry_a_part_is_stored_and_the_rest_is_not_done() {
+    let _turn = crate::turn();
+    let cluster = start();
+    await_rest(&cluster);
+    for (from, to) in pairs(3) {
+        cluster.proxy.set(from, to, Rule::Throttle(LINK_BYTES_PER_SECOND));
+    }
+    let (outcomes, stop) = (&Outcomes::default(), &AtomicBool::new(false));
+    let [acknowledged, refused, unknown] = std::thread::scope(|scope| {
+        // Their values take the links twice as long as a request may.
+        for number in 0..240 {
+            let node = cluster.socket(1 + number as u16 % 3, CORE_PORT);
+            scope.spawn(move || write_and_verify(number, node, outcomes, stop));
+        }
+        // Nobody knows of the overload before deadlines have been missed.
+        pause(SPAN / 2);
+        outcomes.take();
+        pause(SPAN);
+        stop.store(true, Ordering::Relaxed);
+        outcomes.take()
+    });
+    println!("{acknowledged} acknowledged, {refused} refused, {unknown} unknown");
+    assert!(refused > 0 && acknowledged > unknown);
+    for node in 1..=3 {
+        let delayed = cluster.metric(node, "coracle_core_delayed_commands_total");
+        assert!(delayed.is_some_and(|delayed| delayed > 0.0), "{delayed:?} on node {node}");
+    }
 }
