@@ -200,3 +200,15 @@ fn a_claim_does_not_lapse_for_what_a_write_has_waited_before_it() {
     lone.tick(1);
     assert_eq!(lone.catch_up(), [(1, Status::Ok)], "but no longer than any other");
 }
+
+#[test]
+fn a_claim_does_not_take_the_last_of_the_time_of_a_write() {
+    let mut lone = Lone::leading();
+    lone.set(0, 0, FILLING);
+    lone.set(1, 0, HEAVY);
+    lone.tick(32);
+    lone.ask(2, 0, CLAIM, Operation::Transaction { commands: &without_effect() });
+    assert_eq!(lone.catch_up(), [(0, Status::Ok), (2, Status::Ok)]);
+    lone.tick(1);
+    assert_eq!(lone.catch_up(), [(1, Status::Ok)]);
+}

@@ -23,7 +23,7 @@ use crate::transaction::{CLAIM, RELEASE};
 /// For how long a write waits for claims: enough for some trips, and for scripts that take as long
 /// as they may.
 const WAIT_MAX: Nanos = Nanos(200_000_000);
-/// Nor does it spend more than one part in so many of its time on that.
+/// Nor does it spend more than one part in so many of its time on that, and never the last.
 const DEADLINE_PARTS: u64 = 4;
 /// After claims have lapsed, none is heeded for so many times as long. A core that is far away
 /// would never be in time, and try again and again.
@@ -88,9 +88,11 @@ impl Claims {
             self.unclaimed_at = now;
         }
         let Some(oldest) = oldest.filter(|_| self.is_held()) else { return };
-        let came = oldest.waiting.earliest().0.saturating_sub(self.request_deadline.0);
-        let wait_max = WAIT_MAX.0.min(self.request_deadline.0 / DEADLINE_PARTS);
-        if now.0.saturating_sub(came.max(self.unclaimed_at.0)) >= wait_max {
+        let deadline = oldest.waiting.earliest().0;
+        let since = deadline.saturating_sub(self.request_deadline.0).max(self.unclaimed_at.0);
+        let part = self.request_deadline.0 / DEADLINE_PARTS;
+        let wait_max = WAIT_MAX.0.min(part);
+        if now.0.saturating_sub(since) >= wait_max || deadline.saturating_sub(now.0) <= part {
             self.clear();
             self.rests_until = Some(Nanos(now.0 + REST_WAITS * wait_max));
         }
