@@ -176,22 +176,26 @@ impl Outcomes {
     }
 }
 
-/// Writes numbered values to a key that `node` serves, and holds each answer against what is read.
+/// Writes numbered values to a key that `node` leads, and holds each answer against what is read.
 fn write_and_verify(number: usize, node: SocketAddr, outcomes: &Outcomes, stop: &AtomicBool) {
     let connection = wire::connect(node, ANSWER_DEADLINE).expect("the node takes connections");
     let mut connection = Resp::over(connection);
     let mut call = |arguments: &[&[u8]]| connection.call(arguments).expect("an answer");
     let mut keys = (0..).map(|attempt| format!("numbered:{number}:{attempt}").into_bytes());
-    let key = keys.find(|key| call(&[b"SET", key, b"-"]).is_ok()).expect("it leads some");
+    let mut key = keys.next().expect("they have no end");
     let mut value = vec![0; VALUE_BYTES / 4];
     for attempt in (0..u64::MAX).take_while(|_| !stop.load(Ordering::Relaxed)) {
         let mark = attempt.to_le_bytes();
         value[..mark.len()].copy_from_slice(&mark);
-        let (count, is_stored) = match call(&[b"SET", &key, &value]) {
-            answer if answer.is_ok() => (&outcomes.acknowledged, Some(true)),
-            answer if answer.error().starts_with("TRYAGAIN") => (&outcomes.refused, Some(false)),
-            // A stall of the machine has cost the node its office.
-            answer if answer.error().starts_with("MOVED") => return,
+        let answer = call(&[b"SET", &key, &value]);
+        let error = if answer.is_ok() { None } else { answer.error().split(' ').next() };
+        let (count, is_stored) = match error {
+            None => (&outcomes.acknowledged, Some(true)),
+            Some("TRYAGAIN" | "CLUSTERDOWN") => (&outcomes.refused, Some(false)),
+            Some("MOVED") => {
+                key = keys.next().expect("they have no end");
+                continue;
+            }
             _ => (&outcomes.unknown, None),
         };
         count.fetch_add(1, Ordering::Relaxed);
