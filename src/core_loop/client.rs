@@ -2,8 +2,9 @@
 //!
 //! Reading happens in the connection's task: it is woken when bytes are there, receives into the
 //! core's buffer, lets the session parse all of it, and leaves the requests in the core's batch
-//! for the turn. Writing happens in the turn, once for each connection with output. Only a socket
-//! that has no room gets a task of its own that waits for room and writes on.
+//! for the turn. Writing happens in the turn, once for each connection with output that is not
+//! [corked](super::corks). Only a socket that has no room gets a task of its own that waits for
+//! room and writes on.
 //!
 //! A connection ends in one of two ways. *Finished*: its session wants to close, or the client or
 //! the server ended the input, and all replies were written; it [lingers](super::linger) until they
@@ -21,12 +22,14 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use shards::contract::Durability;
 use shards::ids::Nanos;
 use shards::reply::{Replies, Reply, Status, Token};
 use shards::request::RequestBatch;
 
 use super::Shared;
 use super::backlog::Backlog;
+use super::corks::CORKED_BYTES_MAX;
 use super::held_input::{HeldInput, Source};
 use super::linger::linger;
 use super::shares::Standing;
@@ -74,6 +77,8 @@ pub struct Client {
     pub is_listed: bool,
     /// Whether it is on the list of connections to be written.
     pub is_dirty: bool,
+    /// Until when its output waits for more, if it does.
+    pub corked_until: Option<Nanos>,
     /// Whether a task waits for room to write on.
     is_sending: bool,
     /// Bytes of messages that nobody asked for, as far as they can be among what was not sent.
@@ -144,6 +149,7 @@ impl Client {
             publishes: false,
             is_listed: false,
             is_dirty: false,
+            corked_until: None,
             is_sending: false,
             pushed_bytes: 0,
             is_broken: false,
@@ -288,6 +294,14 @@ impl Client {
     /// Whether there is something to send.
     pub fn has_output(&self) -> bool {
         !self.session.output().is_empty()
+    }
+
+    /// Whether there is little to send, and more is about to follow.
+    pub fn may_be_corked(&self, durability: Durability) -> bool {
+        // Who waits for others to catch up would be woken in each turn, and raise the next.
+        self.session.may_output_wait(durability)
+            && self.session.unsent_bytes() < CORKED_BYTES_MAX
+            && !self.is_listed
     }
 
     /// Takes no more requests: what is under way is answered, then the connection ends.

@@ -9,7 +9,7 @@
 //! it brings more ([`turn_size`]).
 //!
 //! The turn hands the batch to the engine, and sends what comes of it: one write for each link,
-//! one for each connection that got replies.
+//! one for each connection that got replies, unless more of them are about to follow ([`corks`]).
 //!
 //! One task learns for all others for which of them something has come, and sleeps when there is
 //! nothing ([`rest`]). It does not look at sockets while the core could only gather it ([`gate`]).
@@ -23,6 +23,7 @@
 
 mod backlog;
 mod client;
+mod corks;
 mod gate;
 mod held_input;
 mod linger;
@@ -87,6 +88,7 @@ use crate::session::context::{NodeTotals, SessionCounters};
 use crate::session::{BufferPool, PortKind, ServerFacts};
 use crate::waiting::Waiting;
 use client::{Flushed, Next, serve_client, write_on};
+use corks::Corks;
 use gate::Gate;
 use log::{LogPort, write_log};
 use refusal::{REFUSALS_MAX, turn_away};
@@ -262,6 +264,7 @@ fn assemble(start: CoreStart) -> io::Result<Assembled> {
         turn_size: TurnSize::default(),
         clients: Table::default(),
         dirty: Vec::new(),
+        corks: Corks::default(),
         socket_ring: SocketRing::default(),
         congested: Vec::new(),
         scratch: Scratch::default(),

@@ -17,6 +17,7 @@ use shards::request::RequestBatch;
 use sockets::{SOCKETS_MIN, SocketRing};
 
 use super::client::{Client, Flushed, Next};
+use super::corks::Corks;
 use super::log::LogPort;
 use super::seats::Seats;
 use super::shares::Shares;
@@ -76,7 +77,9 @@ pub struct State {
     pub clients: Table<Client>,
     /// Connections that have output and are written at the end of the turn.
     pub dirty: Vec<ConnectionId>,
-    /// What they are written with.
+    /// Connections whose output waits for more.
+    pub corks: Corks,
+    /// What connections are written with.
     pub socket_ring: SocketRing,
     /// Connections that wait until others have caught up.
     pub congested: Vec<ConnectionId>,

@@ -102,6 +102,7 @@ impl State {
         self.exchange_notes(follow_ups);
         self.deliver_replies();
         self.call_readers();
+        self.cork_dirty();
         self.flush_dirty(&mut follow_ups.blocked_clients);
         follow_ups.again |= !self.batch.is_empty() || self.scripts.is_due();
         self.resume_congested();
@@ -140,7 +141,8 @@ impl State {
         let waits_for_others = self.mesh.is_congested() || !self.pubsub.duties.is_empty();
         let retry = if waits_for_others { now + CONGESTION_RETRY } else { u64::MAX };
         let patience = self.pubsub.exchange.deadline().map_or(u64::MAX, |deadline| deadline.0);
-        Nanos(asked_for.min(retry).min(patience))
+        let cork = self.corks.deadline().map_or(u64::MAX, |deadline| deadline.0);
+        Nanos(asked_for.min(retry).min(patience).min(cork))
     }
 
     fn clear_batch(&mut self) {

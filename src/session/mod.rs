@@ -28,6 +28,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use proto::memcached::server_time;
+use shards::contract::Durability;
 use shards::ids::Nanos;
 use shards::reply::{Replies, Reply};
 use shards::request::RequestBatch;
@@ -114,6 +115,7 @@ impl Session {
                 Some(_) => Protocol::Resp(Box::new(RespState::new(needs_password))),
             };
         }
+        self.connection.replies.begin_input();
         let mut consumed = 0;
         loop {
             let rest = input.get(consumed..).unwrap_or_default();
@@ -211,6 +213,19 @@ impl Session {
     /// Bytes that are to be sent next. There may be more behind them.
     pub fn output(&self) -> &[u8] {
         self.connection.replies.output()
+    }
+
+    /// Whether there is output, and all of it answers requests that came together with one whose
+    /// reply is about to follow. That of an errand is not: it may wait for other clients, or end
+    /// with the connection. For a read, neither is one that needs a disk.
+    pub fn may_output_wait(&self, durability: Durability) -> bool {
+        let connection = &self.connection;
+        // Of scripts it is not known here which of them write.
+        let has_reads_before_log =
+            || connection.scripts() > 0 || connection.replies.has_reads_before_log();
+        connection.replies.is_amid_pipeline()
+            && connection.errand.is_none()
+            && !(durability == Durability::Fsync && has_reads_before_log())
     }
 
     /// How many bytes are to be sent, sooner or later.

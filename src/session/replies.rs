@@ -321,6 +321,10 @@ pub struct ReplyQueue {
     stash: Stash,
     held: Stash,
     output: Output,
+    /// When the first request came whose reply is not sent; zero if output must not wait.
+    unsent_since_us: u32,
+    /// Whether a slot that writes nothing has become output since the last send.
+    has_unsent_reads: bool,
     order: Order,
     /// The newest read in parts of each chain.
     chains: [u32; CHAINS],
@@ -343,6 +347,13 @@ impl ReplyQueue {
     pub fn new(connection: u32, core_reads: Rc<CoreReads>) -> Self {
         let share = Share::new(core_reads);
         ReplyQueue { connection, share, ..ReplyQueue::default() }
+    }
+
+    /// Notes that requests are about to be taken which have come together.
+    pub fn begin_input(&mut self) {
+        if self.slots.is_empty() && self.output().is_empty() {
+            self.unsent_since_us = self.share.now_us();
+        }
     }
 
     /// Sends `command` to the engine with `requests`, and takes the next slot for its reply. `held`
@@ -588,6 +599,7 @@ impl ReplyQueue {
     /// Adds a message that answers nothing, in front of all replies that are still to come.
     pub fn push(&mut self, buffers: &mut BufferPool, write: impl FnOnce(&mut Vec<u8>)) {
         write(self.output.end(buffers, 0));
+        self.unsent_since_us = 0;
         self.check_overflow();
     }
 
@@ -686,6 +698,7 @@ impl ReplyQueue {
             self.slots.pop_front();
             self.head = self.head.wrapping_add(1);
             self.held.release(held);
+            self.has_unsent_reads |= !is_write;
             if since_us != 0 {
                 self.share.note_request(since_us, is_write);
             }
@@ -847,6 +860,21 @@ impl ReplyQueue {
     /// Drops the first `count` bytes of [`output`](Self::output), which have been sent.
     pub fn consume_output(&mut self, count: usize, buffers: &mut BufferPool) {
         self.output.consume(count, buffers);
+        let next = self.slots.front().filter(|_| self.output().is_empty());
+        self.unsent_since_us = next.map_or(0, |slot| slot.since_us);
+        self.has_unsent_reads = false;
+    }
+
+    /// Whether output answers reads, while other requests wait for entries of a log.
+    pub fn has_reads_before_log(&self) -> bool {
+        self.has_unsent_reads && (self.order.has_writes() || self.order.has_chains())
+    }
+
+    /// Whether there is output, and all of it answers requests that came together with the next to
+    /// be answered.
+    pub fn is_amid_pipeline(&self) -> bool {
+        let is_company = |slot: &Slot| slot.since_us != 0 && slot.since_us == self.unsent_since_us;
+        self.slots.front().is_some_and(is_company) && !self.output().is_empty()
     }
 
     /// Bytes of replies that are not sent.

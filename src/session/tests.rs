@@ -171,7 +171,7 @@ impl Rig {
     }
 
     /// Does what all cores are asked to do, where this one is alone and has no other client.
-    fn answer_calls(&mut self) {
+    pub fn answer_calls(&mut self) {
         let layout = self.cluster.layout();
         let here = Address { node: layout.node, core: layout.core };
         while !self.pubsub.asked.is_empty() {

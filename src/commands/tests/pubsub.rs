@@ -1,6 +1,7 @@
 //! Publish and subscribe: who listens gets messages, and is told nothing else in between.
 
 use proto::resp::encode;
+use shards::contract::Durability;
 use shards::reply::Status;
 
 use super::dialogue;
@@ -128,4 +129,16 @@ fn a_script_publishes_when_it_is_done_and_only_then() {
     let script = b"redis.call('PUBLISH', 'c', 'm') redis.call('SET', KEYS[1], 1) error('no')";
     assert!(!rig.request(&[b"EVAL", script, b"1", b"k"]).contains("message"));
     assert_eq!(rig.command("PING"), "+PONG\r\n");
+}
+
+#[test]
+fn a_message_is_not_kept_back_for_replies() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.command("HELLO 3");
+    rig.command("SUBSCRIBE a");
+    rig.feed(b"PING\r\nGET k\r\nPUBLISH a x\r\n");
+    assert!(rig.session.may_output_wait(Durability::Memory));
+    rig.answer_calls();
+    assert!(text(rig.session.output()).contains("message"));
+    assert!(!rig.session.may_output_wait(Durability::Memory));
 }

@@ -1,6 +1,7 @@
 //! Commands that take something from the first of some keys, and wait for it.
 
 use proto::resp::encode;
+use shards::contract::Durability;
 use shards::reply::Status;
 
 use super::dialogue;
@@ -116,4 +117,12 @@ fn who_waits_is_told_when_the_node_stops_and_when_taking_fails() {
     assert!(rig.command("BLPOP a b 0").starts_with("-UNKNOWN"));
     rig.fail_with(Some(Status::NoLeader));
     assert!(rig.command("BLMOVE {a} {a}b LEFT LEFT 0").starts_with("-CLUSTERDOWN"));
+}
+
+#[test]
+fn no_reply_is_kept_back_for_a_command_that_waits_for_other_clients() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.feed(b"PING\r\nBLPOP jobs 0\r\n");
+    assert!(!rig.session.may_output_wait(Durability::Memory));
+    assert_eq!(text(&rig.output()), "+PONG\r\n");
 }

@@ -92,6 +92,11 @@ impl Order {
         self.unanswered.iter().any(|unanswered| unanswered.writes > 0)
     }
 
+    /// Whether reads may be unanswered that run with an entry of the log.
+    pub fn has_chains(&self) -> bool {
+        self.chains != 0
+    }
+
     /// Whether the chains have to end before another request is taken.
     #[inline]
     pub fn is_catching_up(&self) -> bool {
