@@ -7,6 +7,7 @@ use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpStream};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use proto::notes::{Wait, Waiter};
@@ -44,6 +45,9 @@ use crate::waiting::Lines;
 /// How long anything may take before a test fails.
 const DEADLINE: Duration = Duration::from_secs(20);
 
+/// Below the ports that the kernel hands out, so that it stays free while its node is down.
+const PEER_PORT: u16 = 7501;
+
 /// A node of one or more cores that runs in this process.
 struct TestNode {
     cores: Vec<TestCore>,
@@ -63,18 +67,22 @@ struct Plan {
     nodes: u16,
     cores: u16,
     connections: usize,
-    peer_port: u16,
+    /// The address before that of node 1. Clones share it, and no other test does.
+    network: u32,
     shards: u16,
     busy_poll: Duration,
 }
 
 impl Plan {
     fn single() -> Plan {
+        static PLANS: AtomicU32 = AtomicU32::new(0);
+        // 127.16.0.0/12 has room for 1,024 processes of 256 plans with three nodes.
+        let number = std::process::id() % 1_024 * 256 + PLANS.fetch_add(1, Ordering::Relaxed) % 256;
         Plan {
             nodes: 1,
             cores: 1,
             connections: 4_096,
-            peer_port: 0,
+            network: Ipv4Addr::new(127, 16, 0, 0).to_bits() + number * 4,
             shards: 8,
             busy_poll: Duration::ZERO,
         }
@@ -137,12 +145,17 @@ impl Plan {
         assemble(start).expect("no log is in the way")
     }
 
+    fn host(&self, node: u16) -> IpAddr {
+        assert!((1..=3).contains(&node), "the next address is another test's");
+        IpAddr::V4(Ipv4Addr::from_bits(self.network + u32::from(node)))
+    }
+
     fn bind(&self, node: u16, core: u16) -> CorePorts {
         let bind = |port| {
-            Listener::bind(SocketAddr::new(host(node), port), Sharing::Exclusive).expect("a port")
+            Listener::bind(SocketAddr::new(self.host(node), port), Sharing::Exclusive)
+                .expect("a port")
         };
-        let peer = if self.peer_port == 0 { 0 } else { self.peer_port + core };
-        CorePorts { any_core: bind(0), own: bind(0), peer: bind(peer) }
+        CorePorts { any_core: bind(0), own: bind(0), peer: bind(PEER_PORT + core) }
     }
 
     fn placement(&self) -> Placement {
@@ -180,11 +193,11 @@ impl Plan {
         ClusterLayout {
             name: "test".to_owned(),
             placement: self.placement(),
-            hosts: (1..=self.nodes).map(host).collect(),
+            hosts: (1..=self.nodes).map(|node| self.host(node)).collect(),
             node: NodeId(node),
             core: CoreIndex(core),
             cores: self.cores,
-            ports: Ports { any_core: 1, core_base: 2, peer_base: self.peer_port, http: 3 },
+            ports: Ports { any_core: 1, core_base: 2, peer_base: PEER_PORT, http: 3 },
             advertise: Advertise::Core,
         }
     }
@@ -207,30 +220,9 @@ impl Plan {
                 eviction: 0,
                 durability: proto::peer::Durability::Memory,
             },
-            hosts: others.map(|other| (NodeId(other), host(other))).collect(),
-            port_base: self.peer_port,
+            hosts: others.map(|other| (NodeId(other), self.host(other))).collect(),
+            port_base: PEER_PORT,
             passwords: Passwords::default(),
-        }
-    }
-}
-
-fn host(node: u16) -> IpAddr {
-    IpAddr::V4(Ipv4Addr::new(127, 0, 7, node as u8))
-}
-
-/// A port that is free on the addresses of nodes 1 to 3, with its successor. Other processes may
-/// take it, but nothing else uses these addresses.
-fn free_peer_port() -> u16 {
-    loop {
-        let bound =
-            Listener::bind(SocketAddr::new(host(1), 0), Sharing::Exclusive).expect("a port");
-        let port = bound.address().expect("an address").port();
-        let is_free = |&(node, port): &(u16, u16)| {
-            Listener::bind(SocketAddr::new(host(node), port), Sharing::Exclusive).is_ok()
-        };
-        let others = [(2, port), (3, port), (1, port + 1), (2, port + 1), (3, port + 1)];
-        if port < u16::MAX && others.iter().all(is_free) {
-            return port;
         }
     }
 }

@@ -9,16 +9,14 @@ use shards::contract::Lane;
 use shards::engine::frames::FrameBuilder;
 use shards::ids::{Address, CoreIndex, NodeId};
 
-use super::{
-    DEADLINE, Plan, TestNode, bulk, connect, exchange, free_peer_port, get, host, set, wait_until,
-};
+use super::{DEADLINE, PEER_PORT, Plan, TestNode, bulk, connect, exchange, get, set, wait_until};
 use crate::net::runtime::on_an_executor;
 use crate::net::stream::{Stream, socket_pair};
 use crate::peers::Peers;
 use crate::peers::reader::read_turn_lane;
 
 fn three_nodes(cores: u16) -> (Plan, Vec<Option<TestNode>>) {
-    let plan = Plan { nodes: 3, cores, peer_port: free_peer_port(), ..Plan::single() };
+    let plan = Plan { nodes: 3, cores, ..Plan::single() };
     let nodes = (1..=3).map(|node| Some(plan.start(node))).collect();
     (plan, nodes)
 }
@@ -79,7 +77,7 @@ fn nodes_that_come_back_with_more_cores_or_fewer_are_linked_with_each_of_them() 
 
 #[test]
 fn nodes_with_other_settings_stay_apart() {
-    let plan = Plan { nodes: 3, peer_port: free_peer_port(), ..Plan::single() };
+    let plan = Plan { nodes: 3, ..Plan::single() };
     let first = plan.start(1);
     let _second = plan.start(2);
     let stranger = Plan { shards: 9, ..plan.clone() }.start(3);
@@ -101,8 +99,8 @@ struct Pair {
 
 impl Pair {
     fn playing(played: u16) -> Pair {
-        let plan = Plan { nodes: 2, peer_port: free_peer_port(), ..Plan::single() };
-        let door = TcpListener::bind(SocketAddr::new(host(played), plan.peer_port));
+        let plan = Plan { nodes: 2, ..Plan::single() };
+        let door = TcpListener::bind(SocketAddr::new(plan.host(played), PEER_PORT));
         let door = door.expect("the port is free");
         door.set_nonblocking(true).expect("non-blocking");
         Pair { real: plan.start(3 - played), plan, played, door }
