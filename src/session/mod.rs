@@ -3,9 +3,10 @@
 //!
 //! The core loop owns the socket. It calls [`Session::receive`] with what it has read and keeps
 //! what was not consumed, hands the batch of requests to the engine, calls [`Session::reply`] for
-//! each reply, and sends [`Session::output`] once per turn. The first byte tells the protocol: 0x80
-//! is memcached's binary protocol, 0x16 a TLS handshake (which ends the connection: where there is
-//! TLS, sessions do not get to see it), anything else RESP.
+//! each reply, and sends [`Session::output`] at the end of a turn, or a little later if
+//! [`Session::may_output_wait`]. The first byte tells the protocol: 0x80 is memcached's binary
+//! protocol, 0x16 a TLS handshake (which ends the connection: where there is TLS, sessions do not
+//! get to see it), anything else RESP.
 //!
 //! A request that takes several steps stays in the input until its outcome is known; see
 //! [`errand`].

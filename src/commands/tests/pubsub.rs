@@ -5,6 +5,7 @@ use shards::contract::Durability;
 use shards::reply::Status;
 
 use super::dialogue;
+use crate::pubsub::listeners::Message;
 use crate::session::PortKind;
 use crate::session::tests::Rig;
 
@@ -139,6 +140,18 @@ fn a_message_is_not_kept_back_for_replies() {
     rig.feed(b"PING\r\nGET k\r\nPUBLISH a x\r\n");
     assert!(rig.session.may_output_wait(Durability::Memory));
     rig.answer_calls();
+    assert!(text(rig.session.output()).contains("message"));
+    assert!(!rig.session.may_output_wait(Durability::Memory));
+}
+
+#[test]
+fn a_message_is_not_kept_back_for_a_publication_under_way() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.command("HELLO 3");
+    rig.command("SUBSCRIBE a");
+    rig.feed(b"PUBLISH b x\r\n");
+    let message = Message { is_sharded: false, pattern: None, channel: b"a", payload: b"y" };
+    rig.session.push(&message, &mut rig.buffers);
     assert!(text(rig.session.output()).contains("message"));
     assert!(!rig.session.may_output_wait(Durability::Memory));
 }

@@ -1,6 +1,7 @@
 //! Scripts: they see their keys at one time, and what they write happens at that time or not.
 
 use shards::command::{Command, Operation};
+use shards::contract::Durability;
 use shards::reply::{Reply, Status, Token};
 use shards::request::RequestBatch;
 use shards::transaction::{CLAIM, RELEASE as RELEASE_OF_CLAIM};
@@ -417,4 +418,13 @@ fn one_sketch_and_fields_of_bits_need_no_copy_and_keep_their_place_beside_script
     assert_eq!(String::from_utf8_lossy(&rig.exchange(b"")), replies);
     let merged = rig.exchange(b"PFADD {k}2 b\r\nPFMERGE k {k}2\r\nPFCOUNT k\r\n");
     assert_eq!(merged, b":1\r\n+OK\r\n:2\r\n");
+}
+
+#[test]
+fn no_reply_is_kept_back_for_a_script_that_may_need_a_disk() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.feed(b"PING\r\nEVAL \"return redis.call('INCR', KEYS[1])\" 1 k\r\n");
+    assert_eq!(rig.session.scripts(), 1);
+    assert!(rig.session.may_output_wait(Durability::Memory));
+    assert!(!rig.session.may_output_wait(Durability::Fsync));
 }

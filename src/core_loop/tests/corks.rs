@@ -3,7 +3,9 @@
 use std::io::Write;
 use std::net::TcpStream;
 use std::rc::Rc;
+use std::task::{Context, Waker};
 
+use proto::limits::REQUESTS_IN_FLIGHT_MAX;
 use shards::contract::Durability;
 use shards::ids::Nanos;
 use shards::reply::{Replies, Reply, Status, Token};
@@ -161,14 +163,39 @@ fn long_replies_do_not_wait() {
 fn a_read_does_not_wait_for_the_disks_of_a_write_behind_it() {
     on_an_executor(|| async {
         let mut stage = Stage::new(Durability::Fsync);
-        stage.receive(&[get("b"), set("a", "v"), set("a", "v"), get("a"), get("a")].concat());
+        stage.receive(&[get("b"), set("a", "v"), set("a", "v")].concat());
         assert_eq!(stage.answer(0, Some("1")), bulk("1").len());
         assert_eq!(stage.answer(1, None), 0, "a write does");
-        assert_eq!(stage.answer(2, None), 0);
-        assert!(stage.answer(3, Some("v")) > 0, "the next read may run with a later entry");
-        assert!(stage.answer(4, Some("v")) > 0);
+        assert_eq!(stage.answer(2, None), 2 * OK.len());
+    });
+}
+
+#[test]
+fn a_read_does_not_wait_for_one_that_may_run_with_a_later_entry() {
+    on_an_executor(|| async {
+        let mut stage = Stage::new(Durability::Fsync);
+        stage.receive(&[set("a", "v"), get("a"), get("a")].concat());
+        assert_eq!(stage.answer(0, None), 0);
+        assert!(stage.answer(1, Some("v")) > 0);
+        assert!(stage.answer(2, Some("v")) > 0);
         stage.receive(&get("a").repeat(2));
-        assert_eq!(stage.answer(5, Some("v")), 0, "this one needs none");
+        assert_eq!(stage.answer(3, Some("v")), 0, "these need no entry");
+    });
+}
+
+#[test]
+fn a_connection_that_is_corked_goes_on_with_its_input() {
+    on_an_executor(|| async {
+        let mut stage = Stage::new(Durability::Memory);
+        stage.receive(&set("a", "v").repeat(REQUESTS_IN_FLIGHT_MAX + 1));
+        let is_resumed = || {
+            let state = stage.shared.state.borrow();
+            let client = state.clients.get(stage.id).expect("it is open");
+            client.poll_resumed(&mut Context::from_waker(Waker::noop())).is_ready()
+        };
+        assert!(!is_resumed(), "it has as many under way as it may");
+        assert_eq!(stage.answer(0, None), 0);
+        assert!(is_resumed());
     });
 }
 
