@@ -269,6 +269,12 @@ impl Arena {
         head
     }
 
+    /// What lies where an item once began, here or in another arena; nothing if no memory is there.
+    #[inline]
+    pub fn former_head(&self, address: Address) -> Option<&[u8; ITEM_BYTES_MIN]> {
+        self.bytes.rest_if_any(address.position())?.first_chunk()
+    }
+
     /// Whether an item of `bytes` bytes can stay where one is.
     #[inline]
     pub fn fits(&self, address: Address, bytes: usize) -> bool {

@@ -623,10 +623,11 @@ impl Entries {
         item::set_due(self.arena.item_mut(address), place);
     }
 
-    /// Asks for an entry's header, which may begin on one cache line and end on the next.
+    /// Asks for an entry's header, which may begin on one cache line and end on the next. The entry
+    /// may be gone, and its memory as well.
     #[inline(always)]
     pub fn prefetch_head(&self, address: Address) {
-        let head = self.arena.head(address);
+        let Some(head) = self.arena.former_head(address) else { return };
         prefetch(&head[0]);
         prefetch(&head[item::HEADER_BYTES - 1]);
     }

@@ -127,6 +127,12 @@ impl<const BYTES: usize, const REGION_BYTES: usize> Pieces<BYTES, REGION_BYTES> 
         &mut self.regions[position / REGION_BYTES].bytes_mut()[position % REGION_BYTES..]
     }
 
+    /// [`Pieces::rest`], or nothing where there is no such region.
+    #[inline]
+    pub fn rest_if_any(&self, position: usize) -> Option<&[u8]> {
+        self.regions.get(position / REGION_BYTES)?.bytes().get(position % REGION_BYTES..)
+    }
+
     /// A piece's bytes, to be written.
     #[inline]
     pub fn get_mut(&mut self, number: u32) -> &mut [u8] {

@@ -12,6 +12,11 @@
 //! take as long; and the processor gets to the next question meanwhile only if few instructions,
 //! and no branch that it guesses wrong, lie between the two.
 //!
+//! A processor may drop a question while many others are under way (ADR 43). So the loop that looks
+//! at a level asks once more, for the key that is [`AGAIN_KEYS`] further on, and so does each write
+//! for the neighbours of a later one. Long values are asked for one at a time, each by the command
+//! before its own.
+//!
 //! What was found is handed to the command as a [`Lookup`], which spares it a search of its own.
 //!
 //! Invariant: a command comes to the same with a lookup as without. A lookup counts only until its
@@ -26,6 +31,8 @@ use super::table::{Changes, KeyHash};
 /// Commands, or touches, walked through at once. More would push the first ones out of the nearest
 /// cache.
 pub(super) const WARM_COMMANDS_MAX: usize = 32;
+/// How far ahead is asked again. Groups of up to eight keys gained nothing by it.
+const AGAIN_KEYS: usize = 6;
 /// A store whose entries have no more on the average does not ask for the middle of any.
 const SHORT_ENTRY_BYTES_MAX: u64 = 256;
 /// Bytes of an entry that are asked for. Behind so many the processor goes on by itself.
@@ -54,14 +61,38 @@ struct Group {
     hashes: [KeyHash; WARM_COMMANDS_MAX],
     addresses: [Address; WARM_COMMANDS_MAX],
     as_of: [Changes; WARM_COMMANDS_MAX],
+    /// As they were then. They are only asked for, and may be gone.
+    neighbours: [[Address; 2]; WARM_COMMANDS_MAX],
     count: usize,
+    has_long_values: bool,
 }
 
 impl Group {
     #[inline]
     fn new() -> Self {
-        let addresses = [Address::FIRST; WARM_COMMANDS_MAX];
-        Group { hashes: Default::default(), addresses, as_of: Default::default(), count: 0 }
+        Group {
+            hashes: Default::default(),
+            addresses: [Address::FIRST; WARM_COMMANDS_MAX],
+            as_of: Default::default(),
+            neighbours: [[Address::FIRST; 2]; WARM_COMMANDS_MAX],
+            count: 0,
+            has_long_values: false,
+        }
+    }
+
+    #[inline(always)]
+    fn lookup(&self, place: usize) -> Lookup {
+        Lookup {
+            hash: self.hashes[place],
+            address: self.addresses[place],
+            as_of: self.as_of[place],
+        }
+    }
+
+    /// The entry that was found for the key at `place`, if there is such a key.
+    #[inline(always)]
+    fn entry(&self, place: usize) -> Option<Address> {
+        self.addresses[..self.count].get(place)?.some()
     }
 
     /// The entries that were found.
@@ -105,9 +136,15 @@ impl<'k, K: Iterator<Item = &'k [u8]>> Ahead<K> {
             store.look_up_group(&mut self.keys, access, group);
             self.taken = 0;
         }
-        let (Group { hashes, addresses, as_of, .. }, place) = (group, self.taken);
+        let place = self.taken;
         self.taken += 1;
-        Lookup { hash: hashes[place], address: addresses[place], as_of: as_of[place] }
+        if access == Access::Write && place + AGAIN_KEYS < group.count {
+            store.prefetch_heads(&group.neighbours[place + AGAIN_KEYS..][..1]);
+        }
+        if group.has_long_values && place + 1 < group.count {
+            store.prefetch_value(group.lookup(place + 1));
+        }
+        group.lookup(place)
     }
 }
 
@@ -144,37 +181,49 @@ impl Store {
             self.hash(key)
         });
         self.find_candidates(hashes, group);
-        if self.bytes > SHORT_ENTRY_BYTES_MAX * self.table.len() as u64 {
-            self.prefetch_values(group);
+        group.has_long_values = self.bytes > SHORT_ENTRY_BYTES_MAX * self.table.len() as u64;
+        if group.has_long_values {
+            self.prefetch_beginnings(group);
         }
-        let mut neighbours = [[Address::NONE; 2]; WARM_COMMANDS_MAX];
-        for (place, address) in group.addresses[..group.count].iter_mut().enumerate() {
-            let Some(candidate) = address.some() else { continue };
-            neighbours[place] = if self.entries.is_key(candidate, wanted[place]) {
-                self.entries.prefetch_end(candidate)
-            } else {
-                *address = self.find(group.hashes[place], wanted[place]).unwrap_or(Address::NONE);
-                let Some(found) = address.some() else { continue };
-                self.entries.prefetch_end(found)
+        for (place, key) in wanted[..group.count].iter().enumerate() {
+            if let Some(later) = group.entry(place + AGAIN_KEYS) {
+                self.entries.prefetch_start(later);
+            }
+            let address = &mut group.addresses[place];
+            if address.is_some() && !self.entries.is_key(*address, key) {
+                *address = self.find(group.hashes[place], key).unwrap_or(Address::NONE);
+            }
+            group.neighbours[place] = match address.some() {
+                Some(entry) => self.entries.prefetch_end(entry),
+                None => [Address::NONE; 2],
             };
         }
         if access == Access::Write {
-            self.prefetch_heads(&neighbours[..group.count]);
+            self.prefetch_heads(&group.neighbours[..group.count]);
             if self.expiry.first().is_some() {
                 group.entries().for_each(|entry| self.expiry.prefetch(self.entries.due(entry)));
             }
         }
     }
 
-    /// Asks for keys and values that are more than the beginning and the end of an item.
+    /// Asks for the beginnings of long values, whose addresses have to be translated, and for the
+    /// first value as far as for any.
     #[inline(never)]
-    fn prefetch_values(&self, group: &Group) {
+    fn prefetch_beginnings(&self, group: &Group) {
         group.entries().for_each(|entry| self.entries.prefetch_block_place(entry));
-        // First the beginnings alone, whose addresses have to be translated.
-        for bytes_max in [1, PREFETCHED_BYTES_MAX] {
-            for entry in group.entries() {
-                prefetch_bytes(self.entries.get(entry).data(), bytes_max);
-            }
+        group.entries().for_each(|entry| prefetch_bytes(self.entries.get(entry).data(), 1));
+        if let Some(first) = group.entry(0) {
+            prefetch_bytes(self.entries.get(first).data(), PREFETCHED_BYTES_MAX);
+        }
+    }
+
+    /// Asks for the key and value that were found, unless the lookup no longer counts.
+    #[inline(never)]
+    fn prefetch_value(&self, lookup: Lookup) {
+        if let Some(entry) = lookup.address.some()
+            && self.table.changes(lookup.hash) == lookup.as_of
+        {
+            prefetch_bytes(self.entries.get(entry).data(), PREFETCHED_BYTES_MAX);
         }
     }
 
@@ -225,8 +274,11 @@ impl Store {
             self.table.prefetch_way(hash);
         }
         hashes.iter().for_each(|&hash| self.table.prefetch_chunk(hash));
-        for (place, &hash) in group.addresses.iter_mut().zip(hashes) {
-            *place = self.table.candidate(hash, |other| self.entries.prefetch_start(other));
+        for (place, (address, &hash)) in group.addresses.iter_mut().zip(hashes).enumerate() {
+            if let Some(&later) = hashes.get(place + AGAIN_KEYS) {
+                self.table.prefetch_chunk(later);
+            }
+            *address = self.table.candidate(hash, |other| self.entries.prefetch_start(other));
         }
         group.entries().for_each(|address| self.entries.prefetch_start(address));
     }

@@ -87,6 +87,37 @@ fn set(value: &[u8], flags: u32) -> Operation<'_> {
     Operation::Set { value, flags, condition, expiry, return_old: false }
 }
 
+/// Neighbours and long values are asked for between the commands, when they may be gone.
+#[test]
+fn what_was_found_ahead_is_not_looked_at_when_a_command_before_has_removed_it() {
+    let delete = Operation::Delete { version: Version(0), return_old: false };
+    for value_bytes in [10, 1_000, 5_000] {
+        for removal in [Operation::Flush, delete] {
+            let value = vec![1; value_bytes];
+            let keys: Vec<String> = (0..20).map(|number| number.to_string()).collect();
+            let settings = StoreSettings { value_bytes_max: 5_000, ..settings(1 << 20) };
+            let mut bench = Bench { store: Store::new(settings), version: 0 };
+            keys.iter().for_each(|key| drop(bench.apply(key, set(&value, 0))));
+            // Each key is removed, and comes again two commands later.
+            let keys = keys.chunks(2).flat_map(|two| two.iter().chain(two)).map(String::as_bytes);
+            let mut ahead = Ahead::new(keys.clone(), 40);
+            for (place, key) in keys.enumerate() {
+                let operation = if place % 4 < 2 { removal } else { set(&value, 0) };
+                let (lookup, version) =
+                    (ahead.next_write(&bench.store), Version(100 + place as u64));
+                bench.store.apply_with(
+                    lookup,
+                    version,
+                    &Command { key, operation },
+                    Answer::Wanted,
+                );
+            }
+            bench.store.check();
+            assert!(bench.get("19").value == Some(value), "{value_bytes} bytes, {removal:?}");
+        }
+    }
+}
+
 #[test]
 fn a_value_above_a_lowered_limit_is_refused_although_it_could_be_written_in_place() {
     let mut bench = Bench::new(1 << 20);
