@@ -1,22 +1,22 @@
 //! Blocks: key and value of entries that are too long for an item of the arena.
 //!
-//! Up to 32 KiB they lie in small chunks, where they can be moved so that little is left unused. A
-//! longer one is rounded up to the operating system's pages, by an eighth at most. They are given
-//! back the moment it is freed.
+//! Up to 32 KiB they lie in chunks, where they can be moved so that little is left unused. A longer
+//! one is rounded up to the operating system's pages, by an eighth at most, and stays where it is.
 //!
 //! Every block has a number, which stays while it moves, and the hash of its bytes, so that a
 //! change of the deadline does not read a megabyte.
 
 use std::ops::Range;
 
-use super::chunks::{LargeChunks, Moved, SmallChunks, Start};
+use super::chunks::{Chunks, Moved, Start};
 use super::digest::{self, PIECE_BYTES};
+use super::long_runs::{LongRun, LongRuns};
 use super::pages::Pages;
 use super::prefetch::prefetch_fields;
 use crate::command::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
-/// Blocks up to so many bytes lie in small chunks.
-const SMALL_BYTES_MAX: usize = SmallChunks::RUN_BYTES_MAX;
+/// Blocks up to so many bytes lie in chunks.
+const SMALL_BYTES_MAX: usize = Chunks::RUN_BYTES_MAX;
 /// Bytes of small blocks that are moved at the start of each log entry if they have to be, and how
 /// many more for each byte that was added. With two for one, values that suddenly had other sizes
 /// left a third of the memory unused for some seconds.
@@ -33,7 +33,7 @@ const STEP_BYTES: usize = 16 << 10;
 
 const _: () = assert!(
     KEY_BYTES_MAX + VALUE_BYTES_MAX + (VALUE_BYTES_MAX + KEY_BYTES_MAX) / GROWTH_SHARE
-        <= LargeChunks::RUN_BYTES_MAX
+        <= LongRuns::RUN_BYTES_MAX
 );
 
 #[derive(Debug)]
@@ -46,7 +46,7 @@ struct Block {
 enum Place {
     Nowhere,
     Small { start: Start, len: u32 },
-    Large { start: Start, len: u32 },
+    Large { run: LongRun, len: u32 },
 }
 
 /// All blocks of a store.
@@ -54,8 +54,8 @@ enum Place {
 pub(super) struct Blocks {
     blocks: Pages<Block>,
     free: Pages<u32>,
-    small: SmallChunks,
-    large: LargeChunks,
+    small: Chunks,
+    large: LongRuns,
     /// Bytes that may be moved for what was added.
     owed: usize,
 }
@@ -87,7 +87,11 @@ impl Blocks {
                 self.owe(room);
                 Place::Small { start: self.small.allocate(room, number), len }
             }
-            _ => Place::Large { start: self.large.allocate(room, number), len },
+            _ => {
+                let run = self.large.allocate(room);
+                self.large.populate(run, 0..bytes);
+                Place::Large { run, len }
+            }
         };
         let mut room = self.room(place);
         for part in parts {
@@ -107,7 +111,7 @@ impl Blocks {
         let bytes = match block.place {
             Place::Nowhere => &[],
             Place::Small { start, len } => self.small.bytes(start, len as usize),
-            Place::Large { start, len } => self.large.bytes(start, len as usize),
+            Place::Large { run, len } => self.large.bytes(run, len as usize),
         };
         (bytes, block.hash)
     }
@@ -121,8 +125,8 @@ impl Blocks {
     pub fn fits(&self, number: u32, bytes: usize) -> bool {
         match self.blocks[number as usize].place {
             Place::Nowhere => false,
-            Place::Small { len, .. } => SmallChunks::are_rounded_alike(len as usize, bytes),
-            Place::Large { len, .. } => LargeChunks::are_rounded_alike(len as usize, bytes),
+            Place::Small { len, .. } => Chunks::are_rounded_alike(len as usize, bytes),
+            Place::Large { len, .. } => LongRuns::are_rounded_alike(len as usize, bytes),
         }
     }
 
@@ -164,20 +168,29 @@ impl Blocks {
         let former = self.blocks[number as usize].place;
         let former_len = self.get(number).0.len();
         let longer = former_len + addition.len();
-        let len = longer as u32;
-        let place = match former {
-            Place::Small { start, .. }
-                if longer <= SMALL_BYTES_MAX && self.small.grow(start, longer) =>
-            {
-                Place::Small { start, len }
-            }
-            Place::Large { start, .. } if self.large.grow(start, longer) => {
-                Place::Large { start, len }
-            }
-            _ => self.copy_to_more_room(former, former_len, longer, number),
+        let place = match self.grow(former, longer) {
+            Some(place) => place,
+            None => self.copy_to_more_room(former, former_len, longer, number),
         };
         self.room(place)[former_len..].copy_from_slice(addition);
         self.blocks[number as usize].place = place;
+    }
+
+    /// Lets a block have `longer` bytes where it is, if there is room.
+    fn grow(&mut self, place: Place, longer: usize) -> Option<Place> {
+        let len = longer as u32;
+        match place {
+            Place::Nowhere => None,
+            Place::Small { start, .. } => {
+                let has_grown = longer <= SMALL_BYTES_MAX && self.small.grow(start, longer);
+                has_grown.then_some(Place::Small { start, len })
+            }
+            Place::Large { run, len: former_len } => {
+                let run = self.large.grow(run, longer)?;
+                self.large.populate(run, former_len as usize..longer);
+                Some(Place::Large { run, len })
+            }
+        }
     }
 
     /// Copies a block to a place where it can have `longer` bytes, and frees the former one.
@@ -198,20 +211,21 @@ impl Blocks {
             }
             return Place::Small { start, len };
         }
-        let start = self.large.allocate(longer + longer / GROWTH_SHARE, number);
+        let run = self.large.allocate(longer + longer / GROWTH_SHARE);
+        self.large.populate(run, 0..longer);
         match former {
             Place::Nowhere => {}
             Place::Small { start: former, .. } => {
-                let target = self.large.bytes_mut(start, former_len);
+                let target = self.large.bytes_mut(run, former_len);
                 target.copy_from_slice(self.small.bytes(former, former_len));
                 self.small.release(former);
             }
-            Place::Large { start: former, .. } => {
-                self.large.copy(former, start, former_len);
+            Place::Large { run: former, .. } => {
+                self.large.copy(former, run, former_len);
                 self.large.release(former);
             }
         }
-        Place::Large { start, len }
+        Place::Large { run, len }
     }
 
     /// Frees a block.
@@ -219,7 +233,7 @@ impl Blocks {
         match std::mem::replace(&mut self.blocks[number as usize].place, Place::Nowhere) {
             Place::Nowhere => {}
             Place::Small { start, .. } => self.small.release(start),
-            Place::Large { start, .. } => self.large.release(start),
+            Place::Large { run, .. } => self.large.release(run),
         }
         self.free.push(number);
     }
@@ -247,7 +261,7 @@ impl Blocks {
         count + self.blocks.tear_down(count_max.saturating_sub(count))
     }
 
-    /// Small chunks in use, for tests.
+    /// Chunks in use, for tests.
     #[cfg(test)]
     pub fn small_chunks(&self) -> usize {
         self.small.in_use()
@@ -265,19 +279,20 @@ impl Blocks {
     /// Checks that blocks and chunks agree, for tests.
     pub fn check(&self) {
         self.small.check();
-        self.large.check();
         let blocks = || self.blocks.iter().map(|block| block.place);
         let small = blocks().filter(|place| matches!(place, Place::Small { .. })).count();
-        let large = blocks().filter(|place| matches!(place, Place::Large { .. })).count();
-        let runs = (self.small.runs_in_use(), self.large.runs_in_use());
-        assert_eq!((small, large), runs);
+        assert_eq!(small, self.small.runs_in_use());
+        self.large.check(blocks().filter_map(|place| match place {
+            Place::Large { run, .. } => Some(run),
+            Place::Nowhere | Place::Small { .. } => None,
+        }));
     }
 
     fn room(&mut self, place: Place) -> &mut [u8] {
         match place {
             Place::Nowhere => &mut [],
             Place::Small { start, len } => self.small.bytes_mut(start, len as usize),
-            Place::Large { start, len } => self.large.bytes_mut(start, len as usize),
+            Place::Large { run, len } => self.large.bytes_mut(run, len as usize),
         }
     }
 
@@ -351,7 +366,7 @@ mod tests {
         }
         expected.into_iter().for_each(|(number, _)| blocks.release(number));
         blocks.check();
-        assert_eq!(blocks.small.runs_in_use() + blocks.large.runs_in_use(), 0);
+        assert_eq!(blocks.small.runs_in_use(), 0);
     }
 
     #[test]
@@ -411,7 +426,7 @@ mod tests {
             let emptied = self.blocks.small.emptied()?;
             self.live.iter().position(|(number, _)| {
                 matches!(self.blocks.blocks[*number as usize].place,
-                    Place::Small { start, .. } if SmallChunks::chunk_of(start) == emptied)
+                    Place::Small { start, .. } if Chunks::chunk_of(start) == emptied)
             })
         }
 

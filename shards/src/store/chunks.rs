@@ -1,14 +1,12 @@
-//! Memory for blocks: chunks that are divided into runs of units.
+//! Memory for blocks of 2 to 32 KiB: chunks that are divided into runs of units.
 //!
 //! Size classes, as the arena has them, would leave a sparse page per class and shard, and pages
 //! for long blocks are large. Here a block takes as many units as it needs, from the shortest free
 //! run that is long enough, and runs that are free side by side become one.
 //!
-//! [`SmallChunks`], for blocks of 2 to 32 KiB, have units of 256 bytes. Holes that no block fits
-//! into are the price; so while more is free than a sixteenth of what is in use and a chunk, the
-//! emptiest of some chunks is emptied: its blocks move elsewhere, a few at a time, and the chunk is
-//! given back. [`LargeChunks`] have pages of the operating system for units, and each run is given
-//! back when it is freed: a hole there is nothing but address space.
+//! Holes that no block fits into are the price; so while more is free than a sixteenth of what is
+//! in use and a chunk, the emptiest of some chunks is emptied: its blocks move elsewhere, a few at
+//! a time, and the chunk is given back.
 //!
 //! A general allocator cannot move blocks. Its pages for such sizes stay half empty when the sizes
 //! of values change, and took 1.3 times what lay in them.
@@ -21,13 +19,9 @@
 use super::pieces::Pieces;
 use std::collections::BTreeSet;
 
-/// Bytes of a chunk for small blocks, and of a region of them.
-const SMALL_CHUNK_BYTES: usize = 512 << 10;
-const SMALL_REGION_BYTES: usize = 4 << 20;
-/// Bytes of a chunk for large blocks, which is a region.
-const LARGE_CHUNK_BYTES: usize = 32 << 20;
-/// Bytes of a page of most operating systems. With larger ones less is given back.
-const PAGE_BYTES: usize = 4 << 10;
+const UNIT_BYTES: usize = 256;
+const CHUNK_BYTES: usize = 512 << 10;
+const REGION_BYTES: usize = 4 << 20;
 /// Chunks are emptied when more than one in so many units is free, beyond those of one chunk.
 const FREE_SHARE: usize = 16;
 /// Chunks that are looked at for the emptiest: all of a shard with 256 MiB.
@@ -37,11 +31,6 @@ const CANDIDATES: usize = 512;
 const IN_VAIN_MAX: usize = 16;
 /// The owner of a free run.
 const NOBODY: u32 = u32::MAX;
-
-/// Chunks for blocks of 2 to 32 KiB.
-pub(super) type SmallChunks = Chunks<256, SMALL_CHUNK_BYTES, SMALL_REGION_BYTES>;
-/// Chunks for longer blocks.
-pub(super) type LargeChunks = Chunks<PAGE_BYTES, LARGE_CHUNK_BYTES, LARGE_CHUNK_BYTES>;
 
 /// Where a run begins: the chunk, and behind it the unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -79,11 +68,7 @@ pub(super) struct Moved {
 
 /// Chunks of runs.
 #[derive(Debug, Default)]
-pub(super) struct Chunks<
-    const UNIT_BYTES: usize,
-    const CHUNK_BYTES: usize,
-    const REGION_BYTES: usize,
-> {
+pub(super) struct Chunks {
     bytes: Pieces<CHUNK_BYTES, REGION_BYTES>,
     chunks: Vec<Chunk>,
     /// Free runs by length.
@@ -101,17 +86,13 @@ pub(super) struct Chunks<
     free_before: usize,
 }
 
-impl<const UNIT_BYTES: usize, const CHUNK_BYTES: usize, const REGION_BYTES: usize>
-    Chunks<UNIT_BYTES, CHUNK_BYTES, REGION_BYTES>
-{
+impl Chunks {
     const UNITS: usize = {
         assert!(CHUNK_BYTES / UNIT_BYTES <= 1 << 15, "runs count units in 16 bits");
         CHUNK_BYTES / UNIT_BYTES
     };
-    /// The longest run. For small chunks it is a sixteenth of one, so that the end of a chunk that
-    /// is left over is no more than may be free.
-    pub const RUN_BYTES_MAX: usize =
-        if CHUNK_BYTES == SMALL_CHUNK_BYTES { CHUNK_BYTES / FREE_SHARE } else { CHUNK_BYTES };
+    /// The longest run: the end of a chunk that is left over is no more than may be free.
+    pub const RUN_BYTES_MAX: usize = CHUNK_BYTES / FREE_SHARE;
 
     /// Without runs, and with [some of their memory](Pieces::renewed).
     pub fn renewed(self) -> Self {
@@ -148,19 +129,15 @@ impl<const UNIT_BYTES: usize, const CHUNK_BYTES: usize, const REGION_BYTES: usiz
     /// The bytes of a run.
     #[inline]
     pub fn bytes(&self, start: Start, len: usize) -> &[u8] {
-        {
-            let (chunk, offset) = Self::byte_place(start);
-            &self.bytes.get(chunk)[offset..][..len]
-        }
+        let (chunk, offset) = Self::byte_place(start);
+        &self.bytes.get(chunk)[offset..][..len]
     }
 
     /// The same, to be written.
     #[inline]
     pub fn bytes_mut(&mut self, start: Start, len: usize) -> &mut [u8] {
-        {
-            let (chunk, offset) = Self::byte_place(start);
-            &mut self.bytes.get_mut(chunk)[offset..][..len]
-        }
+        let (chunk, offset) = Self::byte_place(start);
+        &mut self.bytes.get_mut(chunk)[offset..][..len]
     }
 
     /// A run of 1 to `RUN_BYTES_MAX` bytes with anything in it, for an owner who is told where it
@@ -194,10 +171,6 @@ impl<const UNIT_BYTES: usize, const CHUNK_BYTES: usize, const REGION_BYTES: usiz
         let released = usize::from(chunk.runs[at].units);
         chunk.used -= released;
         self.used -= released;
-        if UNIT_BYTES >= PAGE_BYTES {
-            let (number, offset) = Self::byte_place(start);
-            self.bytes.give_back(number, offset, released * UNIT_BYTES);
-        }
         if chunk.used == 0 {
             self.give_back(number);
             return;
@@ -292,30 +265,7 @@ impl<const UNIT_BYTES: usize, const CHUNK_BYTES: usize, const REGION_BYTES: usiz
     /// Gives about `bytes_max` bytes back at once, with whatever lies in them. Returns how many,
     /// zero when none are left. No run can be used any more.
     pub fn tear_down(&mut self, bytes_max: usize) -> usize {
-        if UNIT_BYTES < PAGE_BYTES {
-            return self.bytes.tear_down(bytes_max);
-        }
-        // Nothing but the runs in use is resident, and that may be little of a large chunk.
-        let mut given = 0;
-        while given < bytes_max
-            && let Some(chunk) = self.chunks.last_mut()
-        {
-            match chunk.runs.pop() {
-                Some(run) if !run.is_free() => {
-                    let bytes = usize::from(run.units) * UNIT_BYTES;
-                    let number = self.chunks.len() as u32 - 1;
-                    self.bytes.give_back(number, usize::from(run.start) * UNIT_BYTES, bytes);
-                    given += bytes;
-                }
-                Some(_) => {}
-                None => {
-                    self.chunks.pop();
-                    self.bytes.drop_region();
-                    given += UNIT_BYTES;
-                }
-            }
-        }
-        given
+        self.bytes.tear_down(bytes_max)
     }
 
     /// Chunks in use, for tests.
@@ -444,8 +394,7 @@ impl Chunk {
 mod tests {
     use super::*;
 
-    const RUN_BYTES_MAX: usize = SmallChunks::RUN_BYTES_MAX;
-    const UNIT_BYTES: usize = SMALL_CHUNK_BYTES / SmallChunks::UNITS;
+    const RUN_BYTES_MAX: usize = Chunks::RUN_BYTES_MAX;
 
     /// Numbers that look random.
     struct Random(u64);
@@ -459,14 +408,14 @@ mod tests {
 
     /// Runs with what lies in them; the owner of each is its place here.
     struct Filled {
-        chunks: SmallChunks,
+        chunks: Chunks,
         runs: Vec<Option<(Start, usize)>>,
         random: Random,
     }
 
     impl Filled {
         fn new() -> Self {
-            Filled { chunks: SmallChunks::default(), runs: Vec::new(), random: Random(7) }
+            Filled { chunks: Chunks::default(), runs: Vec::new(), random: Random(7) }
         }
 
         fn letter(owner: usize) -> u8 {
@@ -549,23 +498,6 @@ mod tests {
     }
 
     #[test]
-    fn a_long_run_that_is_freed_is_not_resident_and_its_neighbours_are() {
-        let mut chunks = LargeChunks::default();
-        let starts: Vec<Start> = (0..40).map(|owner| chunks.allocate(100_000, owner)).collect();
-        starts.iter().for_each(|start| chunks.bytes_mut(*start, 100_000).fill(1));
-        let room = 100_000_usize.next_multiple_of(PAGE_BYTES);
-        let resident = |chunks: &LargeChunks, start| {
-            super::super::pieces::resident_bytes(chunks.bytes(start, room))
-        };
-        assert!(starts.iter().all(|start| resident(&chunks, *start) == room));
-        starts.iter().step_by(2).for_each(|start| chunks.release(*start));
-        for (number, start) in starts.iter().enumerate() {
-            assert_eq!(resident(&chunks, *start), number % 2 * room, "run {number}");
-        }
-        assert!(chunks.bytes(starts[7], 100_000).iter().all(|byte| *byte == 1));
-    }
-
-    #[test]
     fn moving_ends_even_where_lengths_fill_chunks_badly() {
         for bytes in [32_768, 32_513, 30_900, 29_000, 27_100, 17_300, 15_500, 2_305] {
             let mut filled = Filled::new();
@@ -574,7 +506,7 @@ mod tests {
             let mut moved = 0;
             while let Some(bytes) = filled.move_one() {
                 moved += bytes;
-                assert!(moved <= 64 * SMALL_CHUNK_BYTES, "{moved} bytes moved, for {bytes} each");
+                assert!(moved <= 64 * CHUNK_BYTES, "{moved} bytes moved, for {bytes} each");
             }
             filled.check();
         }
@@ -606,14 +538,11 @@ mod tests {
             let mut rest = 0;
             while let Some(bytes) = filled.move_one() {
                 rest += bytes;
-                assert!(
-                    rest <= (IN_VAIN_MAX + 4) * SMALL_CHUNK_BYTES,
-                    "{rest} bytes of moves were left"
-                );
+                assert!(rest <= (IN_VAIN_MAX + 4) * CHUNK_BYTES, "{rest} bytes of moves were left");
             }
             let used = filled.chunks.used;
-            let room = filled.chunks.bytes.in_use() * SmallChunks::UNITS;
-            assert!(room <= used + used / 8 + SmallChunks::UNITS, "{room} units for {used}");
+            let room = filled.chunks.bytes.in_use() * Chunks::UNITS;
+            assert!(room <= used + used / 8 + Chunks::UNITS, "{room} units for {used}");
             println!("{shortest} to {longest}: {:.2} moved", moved as f64 / written as f64);
             filled.check();
         }

@@ -24,6 +24,7 @@ mod clock;
 mod digest;
 mod entries;
 mod expiry;
+mod long_runs;
 mod numbers;
 mod order;
 mod pages;

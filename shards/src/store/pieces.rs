@@ -86,6 +86,14 @@ impl Region {
         }
     }
 
+    /// Has the system's pages for a range made with one call, instead of a fault for each.
+    fn populate(&self, start: usize, len: usize) {
+        if let Region::Mapped(mapped) = self {
+            // Before Linux 5.14, or without memory, they come when they are written, as ever.
+            let _refused = mapped.advise_range(Advice::PopulateWrite, start, len);
+        }
+    }
+
     /// Gives the system's pages that lie within a range back, if its pages have so many bytes. What
     /// lies in the range is anything then.
     fn give_back(&mut self, start: usize, len: usize, page_bytes: usize) {
@@ -198,6 +206,12 @@ impl<const BYTES: usize, const REGION_BYTES: usize> Pieces<BYTES, REGION_BYTES> 
             true => Pieces { regions: self.regions, ..Self::default() },
             false => Self::default(),
         }
+    }
+
+    /// Makes a part of a piece in use resident, which is about to be written.
+    pub fn populate(&mut self, number: u32, start: usize, len: usize) {
+        let (region, place) = Self::place(number);
+        self.regions[region].populate(place + start, len);
     }
 
     /// Gives a part of a piece in use back, in which then lies anything.
