@@ -286,6 +286,8 @@ pub enum Event {
     Promoted(ShardId),
     /// A snapshot was restored up to this index.
     SnapshotRestored(ShardId, Index),
+    /// Writes have waited for the follower on this node, and do not for a while: it is too slow.
+    LeftBehind(ShardId, NodeId),
     /// The operator let the shard go on from this core's replica alone, with this epoch.
     Recovered(ShardId, u64),
     /// The operator wanted that, and it was not done.

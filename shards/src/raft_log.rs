@@ -41,6 +41,8 @@ pub const FORMATION: (Index, Term) = (Index(1), Term(1));
 
 /// What one entry costs beside its data, in bytes, for the bound on the log's memory.
 const ENTRY_OVERHEAD_BYTES: usize = 96;
+/// Places for entries that stay when a log that has been long is short again.
+const KEPT_PLACES: usize = 1_024;
 
 /// What raft-rs has instead of long data. No log entry is as short, or of this format version.
 const STUB: [u8; 1] = [0];
@@ -459,6 +461,11 @@ impl RaftLog {
         self.inner.state.borrow().bytes
     }
 
+    /// Index of the last entry that was cut away.
+    pub fn base(&self) -> Index {
+        Index(self.inner.state.borrow().base.0)
+    }
+
     /// Index of the last entry.
     pub fn last(&self) -> Index {
         Index(self.inner.state.borrow().last_index())
@@ -497,6 +504,10 @@ impl RaftLog {
             let Some(entry) = state.entries.pop_front() else { break };
             state.bytes -= entry.bytes();
             state.base = (entry.index, entry.term);
+        }
+        let room = KEPT_PLACES.max(2 * state.entries.len());
+        if state.entries.capacity() > 4 * room {
+            state.entries.shrink_to(room);
         }
     }
 }

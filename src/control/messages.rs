@@ -73,6 +73,10 @@ pub struct CoreCounters {
     pub late_commands: u64,
     /// Commands that waited because the way to their leader was full of heavy writes.
     pub delayed_commands: u64,
+    /// Times that writes have ceased to wait for a follower.
+    pub followers_left_behind: u64,
+    /// Snapshots of other nodes that replicas of this core have taken over.
+    pub snapshots_restored: u64,
     /// Of the commands taken, the ones whose shard lives on another core of this node.
     pub commands_to_siblings: u64,
     /// Of those, the ones whose shard is led by another node.

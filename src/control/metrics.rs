@@ -45,6 +45,12 @@ const CORE_METRICS: &[CoreMetric] = &[
     ("late_commands_total", Kind::Counter, "Commands refused for having waited too long.", |c| {
         c.late_commands
     }),
+    ("followers_left_behind_total", Kind::Counter, "Followers too slow to be waited for.", |c| {
+        c.followers_left_behind
+    }),
+    ("snapshots_restored_total", Kind::Counter, "Snapshots taken over from leaders.", |c| {
+        c.snapshots_restored
+    }),
     ("commands_to_siblings_total", Kind::Counter, "Commands owned by another core here.", |c| {
         c.commands_to_siblings
     }),

@@ -218,6 +218,10 @@ impl State {
                     restored += 1;
                     tracing::debug!(%shard, %index, "restored from a snapshot");
                 }
+                Event::LeftBehind(shard, node) => {
+                    self.counters.followers_left_behind += 1;
+                    tracing::warn!(%shard, %node, "writes wait no longer for a slow follower");
+                }
                 Event::Promoted(shard) => {
                     promoted += 1;
                     tracing::debug!(%shard, "has become a voter");
@@ -244,6 +248,7 @@ impl State {
                 }
             }
         }
+        self.counters.snapshots_restored += restored;
         let core = self.here.core;
         if formed + led + lost > 0 {
             tracing::info!(%core, formed, led, lost, "shards formed; leaderships won and lost");

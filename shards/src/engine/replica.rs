@@ -30,8 +30,10 @@ mod gathering;
 mod inspect;
 mod lanes;
 mod office;
+mod pacing;
 mod quarantine;
 mod ready;
+mod retention;
 mod salvage;
 #[cfg(test)]
 mod tests;
@@ -55,6 +57,7 @@ pub use self::inspect::SnapshotOpening;
 use self::lanes::LongMessages;
 pub use self::lanes::long_bytes_min;
 use self::office::{CAUGHT_UP_ENTRIES, SILENT_TICKS_MAX, heartbeat_ticks};
+use self::pacing::Pacing;
 use self::quarantine::Quarantine;
 pub use self::ready::Persisting;
 use self::touching::TOUCHES_PER_TICK;
@@ -132,6 +135,9 @@ pub struct Replica {
     gathered: VecDeque<Gathered>,
     gathered_bytes: usize,
     claims: Claims,
+    pacing: Pacing,
+    /// The first entry that a member lacks who is heard of, as the leader has said last.
+    lacked_from: Index,
     /// Bytes of writes that were announced in this turn and not gathered yet.
     announced_bytes: usize,
     /// Length of the last entry that was proposed: about what the next one will need.
@@ -323,6 +329,8 @@ impl Replica {
             gathered: VecDeque::new(),
             gathered_bytes: 0,
             claims: Claims::new(config.request_deadline),
+            pacing: Pacing::new(config.request_deadline),
+            lacked_from: Index(0),
             announced_bytes: 0,
             last_entry_bytes: 0,
             spare_lists: SpareLists::default(),
@@ -502,6 +510,7 @@ impl Replica {
         if message.msg_type() == MessageType::MsgAppendResponse {
             self.take_append_response(&message);
         }
+        self.hear_lacked(&message);
         self.log.lay_aside(&mut message.entries);
         if let Some(last) = message.entries.last_mut().filter(|_| !last_data.is_empty()) {
             last.data = self.log.lay_shared_aside(Index(last.index), Term(last.term), last_data);
@@ -651,7 +660,9 @@ impl Replica {
         }
         self.tick_standings(courier);
         self.tick_comparison(now.monotonic, courier);
+        self.compact();
         if self.leads() {
+            self.tick_pacing(now.monotonic, courier);
             self.tick_membership(avoid);
             self.tick_preference(avoid, is_draining);
             let running = self.clock.running(now);
@@ -712,6 +723,10 @@ impl Replica {
                 // Rounds first: an entry that bars reads must be proposed after they came in, and
                 // their index must lie before it.
                 self.start_reads(now, courier);
+                if self.is_paced() {
+                    // What the slowest follower acknowledges leads to no applying, which would cut.
+                    self.compact();
+                }
                 let is_held = journal.is_busy() && self.gathered_bytes < HELD_BYTES_MAX;
                 if !is_held {
                     self.propose_gathered(now);
@@ -770,7 +785,7 @@ impl Replica {
     }
 
     fn has_commands_to_propose(&self) -> bool {
-        !self.gathered.is_empty() && !self.claims.is_held()
+        !self.gathered.is_empty() && !self.claims.is_held() && !self.is_paced()
     }
 
     fn wants_stamp(&self) -> bool {
@@ -784,7 +799,7 @@ impl Replica {
         }
         let transferring = self.raw.raft.lead_transferee.is_some() || self.withholds();
         while !transferring && self.proposed_bytes < PROPOSED_BYTES_MAX {
-            let next = if self.claims.is_held() { None } else { self.gathered.pop_front() };
+            let next = self.has_commands_to_propose().then(|| self.gathered.pop_front()).flatten();
             let mut gathered = match next {
                 Some(gathered) => gathered,
                 None if self.wants_stamp() && self.raw.raft.commit_to_current_term() => {

@@ -68,6 +68,8 @@ pub struct Network {
     faults: Faults,
     /// What each lane of a link between nodes carries; as much as there is if `None`.
     pub bytes_per_second: Option<u64>,
+    /// The same for the links to some nodes, which carry less.
+    pub slow_nodes: BTreeMap<NodeId, u64>,
     /// Raft messages lost, doubled and delayed.
     pub mischiefs: u64,
 }
@@ -84,6 +86,7 @@ impl Network {
             delay_mean: options.delay_mean,
             faults: options.faults.clone(),
             bytes_per_second: None,
+            slow_nodes: BTreeMap::new(),
             mischiefs: 0,
         }
     }
@@ -131,7 +134,8 @@ impl Network {
         }
         if !bytes.is_empty() {
             let last = &mut link.last_arrival[usize::from(lane == Lane::Bulk)];
-            let rate = self.bytes_per_second.filter(|_| !is_local);
+            let slow_rate = self.slow_nodes.get(&flight.ends.1.node).copied();
+            let rate = slow_rate.or(self.bytes_per_second).filter(|_| !is_local);
             let sending = rate.map_or(0, |rate| bytes.len() as u64 * SECOND / rate);
             let at = (now + delay).max(*last + 1) + sending;
             *last = at;

@@ -9,7 +9,6 @@
 //! command (checking it takes its lengths, warming its key), a lookup beside that in the store's
 //! table.
 
-use raft::ProgressState;
 use raft::eraftpb::{ConfChange, Entry, EntryType};
 
 use super::{Backlog, Proposed, Replica};
@@ -26,15 +25,6 @@ use crate::reply::Status;
 use crate::store::{Ahead, Answer, Lookup, Opening, ReadOutcome, ShardClock, prefetch_bytes};
 use crate::upkeep;
 
-/// Log bytes kept although nobody is known to lack them: by a follower, which does not know who
-/// lacks what, in case it leads next. With many shards they are many times this.
-const LOG_REST_BYTES: usize = 32 << 10;
-/// The same where there is nobody to be served.
-const LOG_REST_BYTES_ALONE: usize = 1 << 10;
-/// Log bytes kept for members that are not heard of, should they come back.
-const LOG_TAIL_BYTES: usize = 1 << 20;
-/// Log bytes at which even entries that a follower lacks are cut; it gets a snapshot then.
-const LOG_BYTES_MAX: usize = 16 << 20;
 /// An entry has left the processor's caches by the time that it is committed. Behind so many bytes
 /// of it the processor fetches ahead by itself.
 const PREFETCHED_BYTES_MAX: usize = 4 << 10;
@@ -347,31 +337,6 @@ impl Replica {
             self.raw.raft.become_follower(self.raw.raft.term, 0);
         }
         Ok(())
-    }
-
-    /// Cuts the log. A leader keeps what a live follower lacks, within a bound, and for one that is
-    /// not heard of what it keeps anyway, within a closer one.
-    pub(super) fn compact(&mut self) {
-        let is_alone = self.raw.raft.prs().iter().len() <= 1;
-        let rest_bytes = if is_alone { LOG_REST_BYTES_ALONE } else { LOG_REST_BYTES };
-        if self.log.bytes() <= 2 * rest_bytes {
-            return;
-        }
-        if is_alone || !self.leads() {
-            self.log.compact(self.applied.0, rest_bytes);
-            return;
-        }
-        let members = || self.raw.raft.prs().iter().map(|(_, progress)| progress);
-        let lacked_by_nobody = members().map(|progress| Index(progress.matched)).min();
-        let served = members().filter_map(|progress| match progress.state {
-            // It is not heard of; if it returns late, a snapshot serves it.
-            ProgressState::Probe => None,
-            ProgressState::Replicate => Some(Index(progress.matched)),
-            ProgressState::Snapshot => Some(Index(progress.pending_snapshot)),
-        });
-        self.log.compact(lacked_by_nobody.unwrap_or(self.applied.0), LOG_REST_BYTES);
-        self.log.compact(served.min().unwrap_or(self.applied.0), LOG_TAIL_BYTES);
-        self.log.compact(self.applied.0, LOG_BYTES_MAX);
     }
 
     pub(super) fn run_reads(&mut self, now: Now, courier: &mut Courier<'_>) {

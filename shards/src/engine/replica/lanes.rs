@@ -261,6 +261,12 @@ impl Replica {
         if response.reject {
             self.long_messages.forget(response.from);
         } else if self.long_messages.acknowledge(response.from, response.index) {
+            // What it has prepared earlier in this turn lies behind the gap. The follower would
+            // refuse that, and be sent all that is under way once more.
+            let is_behind_gap = |message: &Message| {
+                message.to == response.from && message.msg_type() == MessageType::MsgAppend
+            };
+            self.raw.raft.msgs.retain(|message| !is_behind_gap(message));
             self.raw.report_unreachable(response.from);
         }
     }

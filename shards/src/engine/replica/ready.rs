@@ -90,6 +90,7 @@ impl Replica {
     ) {
         let has_proposal = std::mem::take(&mut self.has_unsent_proposal);
         if self.raw.raft.state == StateRole::Leader {
+            self.note_lacked();
             self.send_messages(courier);
             if has_proposal {
                 self.send_proposal(courier);
@@ -153,7 +154,8 @@ impl Replica {
             return;
         }
         let mut messages = std::mem::take(&mut self.raw.raft.msgs);
-        for message in messages.drain(..) {
+        for mut message in messages.drain(..) {
+            self.tell_lacked(&mut message);
             courier.send(self, self.shard, message);
         }
         messages.append(&mut self.raw.raft.msgs);
@@ -179,6 +181,7 @@ impl Replica {
             index: index - 1,
             log_term: log_term.0,
             commit: raft.raft_log.committed,
+            reject_hint: self.lacked_from.0,
             entries: std::mem::take(&mut raft.raft_log.unstable.entries),
             ..Message::default()
         };

@@ -1,0 +1,121 @@
+//! A leader waits a little for a follower that the majority does not need.
+//!
+//! Clients who write as fast as they are answered go at the pace of the majority. Whoever is a
+//! little slower falls ever further behind, until it needs a snapshot, which makes it slower still.
+//! So the log has a *ceiling* below what is [kept](super::retention) for a follower, and commands
+//! are not proposed while it is reached. For a follower that is further behind, the ceiling begins
+//! where the log is, and comes down by a part of what that follower takes. CockroachDB's quota pool
+//! for proposals has the same purpose, and waits for as long as a follower is alive.
+//!
+//! Here a follower is *left behind* as soon as it costs much: when a write has become too old for
+//! it, or when it takes too little. Nobody waits for it then, for a time that doubles until it has
+//! caught up (ADR 45).
+//!
+//! What never waits here: reads, unless they follow a write of their connection, and entries
+//! without commands. Nobody waits for a member that gets a snapshot or is gone.
+//!
+//! Invariant: while commands are held, each tick looks whether that has to end.
+
+use super::retention::LACKED_BYTES;
+use super::{Courier, PROPOSED_BYTES_MAX, Replica};
+use crate::contract::Event;
+use crate::ids::{Nanos, ReplicaId};
+
+/// The lowest ceiling (12 MiB). The entry that reaches it may be long.
+const CEILING_BYTES_MIN: usize = LACKED_BYTES / 4 * 3;
+/// How far a higher one is above the log at most: bursts do not wait for a follower that gains.
+const HEADROOM_BYTES: usize = 4 << 20;
+/// Of so many bytes that a follower takes, one lowers the ceiling and the others make room.
+const GAIN_PARTS: usize = 4;
+/// How old a write may get for a follower, at most, and the part of its time that this may be. It
+/// is less than what a [window](crate::engine::admission) lets queue, so that nothing is refused.
+const WAIT_MAX: Nanos = Nanos(200_000_000);
+const DEADLINE_PARTS: u64 = 10;
+/// What a follower has to take for each tick at which it is waited for (8 MiB in a second),
+const DUE_BYTES_PER_TICK: usize = 400 << 10;
+/// and for how many ticks it may owe that.
+const OWED_TICKS_MAX: usize = 4;
+/// Ticks for which nobody is waited for, the first time and at most (1 s and 64 s).
+const PAUSE_TICKS_MIN: u32 = 20;
+const PAUSE_TICKS_MAX: u32 = 64 * PAUSE_TICKS_MIN;
+
+/// See the module's description.
+#[derive(Debug)]
+pub(super) struct Pacing {
+    /// `usize::MAX` while nobody is waited for.
+    ceiling_bytes: usize,
+    owed_bytes: usize,
+    pause_ticks: u32,
+    next_pause_ticks: u32,
+    /// A write that has so little of its time left has waited enough.
+    left_min: Nanos,
+}
+
+impl Pacing {
+    /// For requests that have so much time.
+    pub fn new(request_deadline: Nanos) -> Self {
+        let wait_max = WAIT_MAX.0.min(request_deadline.0 / DEADLINE_PARTS);
+        Pacing {
+            ceiling_bytes: usize::MAX,
+            owed_bytes: 0,
+            pause_ticks: 0,
+            next_pause_ticks: PAUSE_TICKS_MIN,
+            left_min: Nanos(request_deadline.0 - wait_max),
+        }
+    }
+
+    /// Notes that the log was cut, and whether what is left is for a follower who is sent entries.
+    #[inline]
+    pub fn follow(&mut self, is_fed: bool, before_bytes: usize, log_bytes: usize) {
+        if !is_fed || self.pause_ticks > 0 {
+            (self.ceiling_bytes, self.owed_bytes) = (usize::MAX, 0);
+            return;
+        }
+        let taken_bytes = before_bytes - log_bytes;
+        self.owed_bytes = self.owed_bytes.saturating_sub(taken_bytes);
+        let lowered = self.ceiling_bytes.saturating_sub(taken_bytes / GAIN_PARTS);
+        self.ceiling_bytes = lowered.min(log_bytes + HEADROOM_BYTES).max(CEILING_BYTES_MIN);
+    }
+
+    /// Counts a tick at which a write is held that has so much time `left`. Returns whether the
+    /// follower is left behind.
+    fn tick_held(&mut self, left: Nanos) -> bool {
+        self.owed_bytes += DUE_BYTES_PER_TICK;
+        if left > self.left_min && self.owed_bytes <= OWED_TICKS_MAX * DUE_BYTES_PER_TICK {
+            return false;
+        }
+        (self.ceiling_bytes, self.owed_bytes) = (usize::MAX, 0);
+        self.pause_ticks = self.next_pause_ticks;
+        self.next_pause_ticks = PAUSE_TICKS_MAX.min(2 * self.pause_ticks);
+        true
+    }
+}
+
+impl Replica {
+    /// Whether commands have to wait for a follower.
+    #[inline]
+    pub(super) fn is_paced(&self) -> bool {
+        self.log.bytes() >= self.pacing.ceiling_bytes
+    }
+
+    /// A leader looks whether it has waited enough, and whether all have caught up.
+    pub(super) fn tick_pacing(&mut self, now: Nanos, courier: &mut Courier<'_>) {
+        self.pacing.pause_ticks = self.pacing.pause_ticks.saturating_sub(1);
+        let members = || self.raw.raft.prs().iter();
+        if self.pacing.next_pause_ticks > PAUSE_TICKS_MIN
+            && self.log.bytes() < HEADROOM_BYTES
+            && members().all(|(&id, _)| id == self.me.0 || self.keeps_up(id))
+        {
+            (self.pacing.pause_ticks, self.pacing.next_pause_ticks) = (0, PAUSE_TICKS_MIN);
+        }
+        // With so much under way it is the majority that is waited for.
+        let is_held = self.is_paced() && self.proposed_bytes < PROPOSED_BYTES_MAX;
+        let Some(oldest) = self.gathered.front().filter(|_| is_held) else { return };
+        if self.pacing.tick_held(Nanos(oldest.waiting.earliest().0.saturating_sub(now.0))) {
+            let fed = members().filter(|(_, progress)| progress.next_idx > self.log.base().0);
+            if let Some((&id, _)) = fed.min_by_key(|(id, progress)| (progress.matched, **id)) {
+                courier.event(Event::LeftBehind(self.shard, ReplicaId(id).node()));
+            }
+        }
+    }
+}

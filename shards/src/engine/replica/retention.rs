@@ -1,0 +1,132 @@
+//! What a replica keeps in memory of the entries that it has applied, for members that lack them.
+//!
+//! A member that needs an entry which its leader has cut away gets a snapshot of the whole shard,
+//! and then needs what was written meanwhile. The larger the shard, the more that is, and the more
+//! a snapshot costs that could have been spared. So the bounds grow with the store (ADR 45).
+//!
+//! A leader tells its followers from where on it keeps the log for somebody who is heard of, and
+//! they do likewise: whoever leads next commits nothing before that member has caught up. The index
+//! travels in `reject_hint`, for which appends and heartbeats have no other use.
+//!
+//! Nothing here decides what is true: a log that is too short costs a snapshot, and no more.
+//!
+//! The hot path: [`Replica::note_lacked`] for each pass of a leader, and [`Replica::compact`] after
+//! applying. Neither may do more than look at each member once.
+
+use raft::eraftpb::{Message, MessageType};
+use raft::{Progress, ProgressState};
+
+use super::Replica;
+use super::office::{ABSENT_TICKS_MIN, SILENT_TICKS_MAX};
+use crate::ids::Index;
+
+/// Log bytes kept although nobody is known to lack them. With many shards they are many times this.
+const REST_BYTES: usize = 32 << 10;
+/// The same where there is nobody to be served.
+const REST_BYTES_ALONE: usize = 1 << 10;
+/// Log bytes that may be kept for a member, however small the store is,
+pub(super) const LACKED_BYTES: usize = 16 << 20;
+/// and for one that is not heard of.
+const LACKED_BYTES_ABSENT: usize = 1 << 20;
+/// With a larger store, one for so many that it holds.
+const STORE_SHARE: u64 = 4;
+/// Entries that are kept at most: their list is copied when it grows.
+const LACKED_ENTRIES_MAX: u64 = 250_000;
+/// Log bytes that are freed at once.
+const CUT_BYTES_MAX: usize = 8 << 20;
+
+/// The last index that the members have who can be served from a leader's log.
+#[derive(Clone, Copy, Debug)]
+struct Held {
+    by_all: Index,
+    /// By those that are heard of.
+    by_present: Index,
+    /// Whether one lacks what is committed, and the one that lacks most is sent entries.
+    is_slowest_fed: bool,
+}
+
+/// The last index that a member has or is about to have, if the log goes on from there.
+fn last_held(progress: &Progress, base: Index) -> Option<Index> {
+    match progress.state {
+        ProgressState::Snapshot => Some(Index(progress.pending_snapshot)).filter(|at| *at >= base),
+        // After a snapshot or an election it has more than is known, and all is kept until it says.
+        ProgressState::Probe | ProgressState::Replicate => {
+            (progress.next_idx > base.0).then_some(Index(progress.matched))
+        }
+    }
+}
+
+fn is_from_leader(message: &Message) -> bool {
+    matches!(message.msg_type(), MessageType::MsgAppend | MessageType::MsgHeartbeat)
+}
+
+impl Replica {
+    fn held_by_members(&self) -> Held {
+        let (base, all) = (self.log.base(), Index(self.raw.raft.raft_log.committed));
+        let mut held = Held { by_all: all, by_present: all, is_slowest_fed: false };
+        for (&id, progress) in self.raw.raft.prs().iter().filter(|(id, _)| **id != self.me.0) {
+            let Some(last) = last_held(progress, base) else { continue };
+            let silent_ticks = || self.rank_of(id).map_or(u32::MAX, |rank| self.silent_ticks[rank]);
+            if last < held.by_all {
+                held.by_all = last;
+                held.is_slowest_fed = match progress.state {
+                    ProgressState::Replicate => true,
+                    // It has refused a long message that overtook a short one, and goes on.
+                    ProgressState::Probe => last >= base && silent_ticks() <= SILENT_TICKS_MAX,
+                    ProgressState::Snapshot => false,
+                };
+            }
+            if progress.state != ProgressState::Probe || silent_ticks() < ABSENT_TICKS_MIN {
+                held.by_present = held.by_present.min(last);
+            }
+        }
+        held
+    }
+
+    /// A leader looks what it will tell its followers to keep.
+    pub(super) fn note_lacked(&mut self) {
+        self.lacked_from = Index(self.held_by_members().by_present.0 + 1);
+    }
+
+    /// Adds that to a message which is about to leave, if it is one that tells a commit index.
+    pub(super) fn tell_lacked(&self, message: &mut Message) {
+        if is_from_leader(message) {
+            message.reject_hint = self.lacked_from.0;
+        }
+    }
+
+    /// Takes it from a message that has come.
+    pub(super) fn hear_lacked(&mut self, message: &Message) {
+        if is_from_leader(message) && message.term >= self.raw.raft.term {
+            self.lacked_from = Index(message.reject_hint);
+        }
+    }
+
+    /// Cuts away what nobody lacks, and what is too much to be kept for those who do.
+    pub(super) fn compact(&mut self) {
+        let is_alone = self.raw.raft.prs().iter().len() <= 1;
+        let rest_bytes = if is_alone { REST_BYTES_ALONE } else { REST_BYTES };
+        let before_bytes = self.log.bytes();
+        if before_bytes <= 2 * rest_bytes {
+            return;
+        }
+        let held = match self.leads() {
+            true => self.held_by_members(),
+            false => {
+                // Leaders of earlier versions say zero.
+                let last = self.lacked_from.0.checked_sub(1).map_or(self.applied.0, Index);
+                Held { by_all: last, by_present: last, is_slowest_fed: false }
+            }
+        };
+        let share_bytes = (self.store.bytes() / STORE_SHARE) as usize;
+        let too_old = Index(self.applied.0.0.saturating_sub(LACKED_ENTRIES_MAX));
+        for (needed, keep_bytes) in [
+            (held.by_all.max(too_old), rest_bytes),
+            (held.by_present, share_bytes.max(LACKED_BYTES_ABSENT)),
+            (self.applied.0, share_bytes.max(LACKED_BYTES)),
+        ] {
+            self.log.compact(needed, keep_bytes.max(before_bytes.saturating_sub(CUT_BYTES_MAX)));
+        }
+        self.pacing.follow(held.is_slowest_fed, before_bytes, self.log.bytes());
+    }
+}
