@@ -108,7 +108,10 @@ impl Courier<'_> {
         let address = self.outbox.home(shard, ReplicaId(message.to).node());
         if message.msg_type() == MessageType::MsgSnapshot {
             self.send_snapshot(replica, shard, address, &message);
-        } else if self.outbox.reaches(address) && replica.set_position(&mut message) {
+            return;
+        }
+        replica.leave_out_acknowledged(&mut message);
+        if self.outbox.reaches(address) && replica.set_position(&mut message) {
             let lane = replica.lane(&mut message);
             // What has got a lane is taken for under way, so nobody asks for one without a link.
             match message.entries.iter().any(is_stub) {

@@ -737,6 +737,7 @@ impl Replica {
             } else {
                 self.refuse_questions(courier);
             }
+            let was_paced = self.is_paced();
             self.ask_leader(courier);
             self.follow_commit();
             let has_ready = self.has_ready();
@@ -749,7 +750,7 @@ impl Replica {
             self.run_follower_reads(courier);
             self.note_office(courier);
             if !has_ready || !self.has_to_go_on() {
-                return self.has_to_apply();
+                return self.has_to_apply() || was_paced && self.has_to_propose();
             }
         }
         true

@@ -75,6 +75,8 @@ pub struct Checkers {
     pub elections: u64,
     /// Snapshots restored.
     pub restores: u64,
+    /// Times that a leader ceased to wait for a follower.
+    pub left_behind: u64,
     /// Newcomers that became voters.
     pub promotions: u64,
     /// Cores whose log cannot be written any more, and which may stop.
@@ -176,7 +178,8 @@ impl Checkers {
                 }
                 self.rebuilding.insert((*shard, at));
             }
-            Event::Rebuilt(..) | Event::LeftBehind(..) => {}
+            Event::Rebuilt(..) => {}
+            Event::LeftBehind(..) => self.left_behind += 1,
             Event::DigestsDiffer(shard, difference) => {
                 self.differences += 1;
                 if !self.damaged.iter().any(|(damaged, _)| damaged == shard) {

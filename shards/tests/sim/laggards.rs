@@ -182,7 +182,11 @@ fn a_follower_is_waited_for_while_its_link_is_made_anew() {
 fn a_follower_that_has_caught_up_is_waited_for_again() {
     let mut play = Play::new(Durability::Memory, 8);
     play.slow_down(12);
-    assert!(play.write(Load::Rate(24), 6 * SECOND).snapshots > 0, "it was not left behind");
+    let is_left_for_long = (0..100).any(|_| {
+        play.write(Load::Rate(24), 200 * MILLI);
+        play.stage.world.checkers.left_behind == 3
+    });
+    assert!(is_left_for_long);
     play.slow_down(40);
     play.write(Load::Rate(0), SECOND);
     assert!(play.has_caught_up());
@@ -219,6 +223,14 @@ fn a_follower_that_stands_still_holds_writes_up_for_a_moment_at_most() {
     let outcome = play.write(Load::Writers(8), 600 * MILLI);
     assert_eq!((outcome.errors, outcome.longer_than(260 * MILLI)), (0, 0));
     assert!(outcome.mebibytes() > 100, "{} MiB", outcome.mebibytes());
+}
+
+#[test]
+fn a_follower_that_has_been_silent_for_a_while_holds_up_nobody() {
+    let mut play = Play::new(Durability::Memory, 8);
+    play.stage.world.freeze(at(3), 2 * SECOND);
+    let outcome = play.write(Load::Rate(24), SECOND);
+    assert_eq!((outcome.errors, outcome.longer_than(20 * MILLI)), (0, 0));
 }
 
 #[test]

@@ -222,6 +222,19 @@ impl Replica {
         message.log_term > 0
     }
 
+    /// Takes out of an append what the follower has acknowledged since raft-rs prepared it. The log
+    /// may not have that any more.
+    pub fn leave_out_acknowledged(&self, message: &mut Message) {
+        if message.entries.is_empty() {
+            return;
+        }
+        let matched = self.raw.raft.prs().get(message.to).map_or(0, |progress| progress.matched);
+        let count = message.entries.partition_point(|entry| entry.index <= matched);
+        if let Some(last) = message.entries.drain(..count).next_back() {
+            (message.index, message.log_term) = (last.index, last.term);
+        }
+    }
+
     /// The connection for a message that is about to be sent, from which is taken out what must not
     /// be sent.
     pub fn lane(&mut self, message: &mut Message) -> Lane {

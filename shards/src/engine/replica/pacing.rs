@@ -12,7 +12,7 @@
 //! caught up (ADR 45).
 //!
 //! What never waits here: reads, unless they follow a write of their connection, and entries
-//! without commands. Nobody waits for a member that gets a snapshot or is gone.
+//! without commands. Nobody waits for a member that gets a snapshot or is silent.
 //!
 //! Invariant: while commands are held, each tick looks whether that has to end.
 
@@ -21,10 +21,12 @@ use super::{Courier, PROPOSED_BYTES_MAX, Replica};
 use crate::contract::Event;
 use crate::ids::{Nanos, ReplicaId};
 
-/// The lowest ceiling (12 MiB). The entry that reaches it may be long.
+/// The lowest ceiling (12 MiB).
 const CEILING_BYTES_MIN: usize = LACKED_BYTES / 4 * 3;
 /// How far a higher one is above the log at most: bursts do not wait for a follower that gains.
 const HEADROOM_BYTES: usize = 4 << 20;
+/// How far it is below what can be kept at least: the entry that reaches it may be long.
+const MARGIN_BYTES: usize = 2 << 20;
 /// Of so many bytes that a follower takes, one lowers the ceiling and the others make room.
 const GAIN_PARTS: usize = 4;
 /// How old a write may get for a follower, at most, and the part of its time that this may be. It
@@ -64,17 +66,23 @@ impl Pacing {
         }
     }
 
-    /// Notes that the log was cut, and whether what is left is for a follower who is sent entries.
+    /// Notes that there is nobody to be waited for.
     #[inline]
-    pub fn follow(&mut self, is_fed: bool, before_bytes: usize, log_bytes: usize) {
-        if !is_fed || self.pause_ticks > 0 {
-            (self.ceiling_bytes, self.owed_bytes) = (usize::MAX, 0);
+    pub fn lift(&mut self) {
+        (self.ceiling_bytes, self.owed_bytes) = (usize::MAX, 0);
+    }
+
+    /// Notes that the log was cut as far as a follower lets it, for whom so much may be kept.
+    #[inline]
+    pub fn follow(&mut self, before_bytes: usize, log_bytes: usize, kept_bytes_max: usize) {
+        if self.pause_ticks > 0 {
             return;
         }
         let taken_bytes = before_bytes - log_bytes;
         self.owed_bytes = self.owed_bytes.saturating_sub(taken_bytes);
         let lowered = self.ceiling_bytes.saturating_sub(taken_bytes / GAIN_PARTS);
-        self.ceiling_bytes = lowered.min(log_bytes + HEADROOM_BYTES).max(CEILING_BYTES_MIN);
+        let highest = (log_bytes + HEADROOM_BYTES).min(kept_bytes_max - MARGIN_BYTES);
+        self.ceiling_bytes = lowered.min(highest).max(CEILING_BYTES_MIN);
     }
 
     /// Counts a tick at which a write is held that has so much time `left`. Returns whether the
@@ -84,7 +92,7 @@ impl Pacing {
         if left > self.left_min && self.owed_bytes <= OWED_TICKS_MAX * DUE_BYTES_PER_TICK {
             return false;
         }
-        (self.ceiling_bytes, self.owed_bytes) = (usize::MAX, 0);
+        self.lift();
         self.pause_ticks = self.next_pause_ticks;
         self.next_pause_ticks = PAUSE_TICKS_MAX.min(2 * self.pause_ticks);
         true
@@ -109,13 +117,43 @@ impl Replica {
             (self.pacing.pause_ticks, self.pacing.next_pause_ticks) = (0, PAUSE_TICKS_MIN);
         }
         // With so much under way it is the majority that is waited for.
-        let is_held = self.is_paced() && self.proposed_bytes < PROPOSED_BYTES_MAX;
-        let Some(oldest) = self.gathered.front().filter(|_| is_held) else { return };
-        if self.pacing.tick_held(Nanos(oldest.waiting.earliest().0.saturating_sub(now.0))) {
+        if !self.is_paced() || self.proposed_bytes >= PROPOSED_BYTES_MAX {
+            return;
+        }
+        let deadline = self.gathered.iter().map(|gathered| gathered.waiting.earliest()).min();
+        if let Some(deadline) = deadline
+            && self.pacing.tick_held(Nanos(deadline.0.saturating_sub(now.0)))
+        {
             let fed = members().filter(|(_, progress)| progress.next_idx > self.log.base().0);
             if let Some((&id, _)) = fed.min_by_key(|(id, progress)| (progress.matched, **id)) {
                 courier.event(Event::LeftBehind(self.shard, ReplicaId(id).node()));
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DEADLINE: Nanos = Nanos(2_000_000_000);
+
+    #[test]
+    fn the_ceiling_is_reached_before_the_log_is_cut_past_a_follower() {
+        for kept_bytes_max in [LACKED_BYTES, 10 * LACKED_BYTES] {
+            let mut pacing = Pacing::new(DEADLINE);
+            pacing.follow(kept_bytes_max - 1, kept_bytes_max - 1, kept_bytes_max);
+            assert!(pacing.ceiling_bytes + (1 << 20) < kept_bytes_max);
+        }
+    }
+
+    #[test]
+    fn pauses_double_up_to_a_minute() {
+        let mut pacing = Pacing::new(DEADLINE);
+        assert!(!pacing.tick_held(DEADLINE));
+        for seconds in [1, 2, 4, 8, 16, 32, 64, 64] {
+            assert!(pacing.tick_held(Nanos(DEADLINE.0 - WAIT_MAX.0)));
+            assert_eq!(pacing.pause_ticks, 20 * seconds);
         }
     }
 }

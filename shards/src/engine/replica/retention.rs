@@ -69,12 +69,11 @@ impl Replica {
             let silent_ticks = || self.rank_of(id).map_or(u32::MAX, |rank| self.silent_ticks[rank]);
             if last < held.by_all {
                 held.by_all = last;
-                held.is_slowest_fed = match progress.state {
-                    ProgressState::Replicate => true,
-                    // It has refused a long message that overtook a short one, and goes on.
-                    ProgressState::Probe => last >= base && silent_ticks() <= SILENT_TICKS_MAX,
-                    ProgressState::Snapshot => false,
-                };
+                // One that is probed has refused a long message that overtook a short one, or has
+                // a new link. Behind the log's base it has only a snapshot, if anything.
+                held.is_slowest_fed = progress.state != ProgressState::Snapshot
+                    && last >= base
+                    && silent_ticks() <= SILENT_TICKS_MAX;
             }
             if progress.state != ProgressState::Probe || silent_ticks() < ABSENT_TICKS_MIN {
                 held.by_present = held.by_present.min(last);
@@ -119,14 +118,18 @@ impl Replica {
             }
         };
         let share_bytes = (self.store.bytes() / STORE_SHARE) as usize;
+        let kept_bytes_max = share_bytes.max(LACKED_BYTES);
         let too_old = Index(self.applied.0.0.saturating_sub(LACKED_ENTRIES_MAX));
         for (needed, keep_bytes) in [
             (held.by_all.max(too_old), rest_bytes),
             (held.by_present, share_bytes.max(LACKED_BYTES_ABSENT)),
-            (self.applied.0, share_bytes.max(LACKED_BYTES)),
+            (self.applied.0, kept_bytes_max),
         ] {
             self.log.compact(needed, keep_bytes.max(before_bytes.saturating_sub(CUT_BYTES_MAX)));
         }
-        self.pacing.follow(held.is_slowest_fed, before_bytes, self.log.bytes());
+        match held.is_slowest_fed {
+            true => self.pacing.follow(before_bytes, self.log.bytes(), kept_bytes_max),
+            false => self.pacing.lift(),
+        }
     }
 }

@@ -102,6 +102,21 @@ fn entries_that_raft_joins_to_a_later_position_are_sent_with_their_own() {
 }
 
 #[test]
+fn entries_that_were_acknowledged_while_their_message_waited_are_left_out() {
+    let mut replica = member();
+    replica.raw.raft.become_candidate();
+    replica.raw.raft.become_leader();
+    for (matched, expected) in [(2, (2, 9, 3)), (4, (4, 14, 1)), (7, (5, 15, 0))] {
+        replica.raw.raft.mut_prs().get_mut(id(2).0).expect("a member").matched = matched;
+        let entries = (3..=5).map(|index| Entry { index, term: 10 + index, ..Entry::default() });
+        let mut sent = Message { to: id(2).0, index: 2, log_term: 9, ..Message::default() };
+        sent.entries = entries.collect();
+        replica.leave_out_acknowledged(&mut sent);
+        assert_eq!((sent.index, sent.log_term, sent.entries.len()), expected);
+    }
+}
+
+#[test]
 fn who_sends_a_stub_is_not_heard() {
     let mut replica = member();
     let mut stub = message(MessageType::MsgAppend, 3);
