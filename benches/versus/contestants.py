@@ -324,6 +324,8 @@ def contestants(options):
     def room(entry_bytes):
         return str(options.keys * (entry_bytes + options.value_bytes))
 
+    # Two of the longest values that are allowed have to fit into a shard.
+    value_bytes_max = max(64 << 10, 2 * options.value_bytes)
     always = ("--appendonly", "yes", "--appendfsync", "always")
     # One core leads everything, so its any-core port is the shortest way: unlike the core port it
     # does not look up whether another core leads a key.
@@ -347,7 +349,7 @@ def contestants(options):
         "coracle": lambda: coracle(options),
         "coracle-pinned": lambda: pinned(coracle(options, cores=1)),
         "coracle-full": lambda: coracle(options, memory=room(CORACLE_ENTRY_BYTES),
-                                        flags=["--value-bytes-max=64KiB"]),
+                                        flags=[f"--value-bytes-max={value_bytes_max}"]),
         "coracle-any": lambda: coracle(options, "resp"),
         "coracle-replicas": lambda: coracle(options, read_from="replica"),
         "coracle-shard": lambda: coracle(options, shards=1),

@@ -29,13 +29,22 @@ def numbers(text):
     return [at_least_one(part) for part in text.split(",")]
 
 
+def value_sizes(options):
+    """One length, or the shortest and the longest, as the load generator takes them."""
+    percent = getattr(options, "value_spread", 0)
+    if not percent:
+        return str(options.value_bytes)
+    more = options.value_bytes * percent // 100
+    return f"{options.value_bytes - more}-{options.value_bytes + more}"
+
+
 def generate(servers, options, *flags, keys=None):
     """Runs the load generator against servers to its end."""
     binary = os.environ.get("CORACLE_LOADGEN", os.path.join(ROOT, "target/release/coracle-loadgen"))
     command = [*servers.generator_prefix, binary,
                "--addr", ",".join(servers.addresses), "--protocol", servers.protocol,
                "--connections", str(options.connections), "--keys", str(keys or options.keys),
-               "--value-size", str(options.value_bytes), "--quiet", *servers.generator_flags,
+               "--value-size", value_sizes(options), "--quiet", *servers.generator_flags,
                *flags]
     done = subprocess.run(command, capture_output=True, text=True, timeout=options.seconds + 600)
     if done.returncode != 0:
