@@ -14,6 +14,8 @@
 //! | 1 and more | length of the context, and its bytes |
 //! | each entry | type (1), term (8), length of the data (4), data; its place tells its index |
 //!
+//! In appends and heartbeats the hint tells what followers keep (`replica/retention.rs`).
+//!
 //! What must not be added here: a second pass over a message, an allocation per field. Bytes that
 //! are no message are `None`, never a panic, and nothing is reserved by a length that was not
 //! checked against the bytes that are there.

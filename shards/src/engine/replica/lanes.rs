@@ -10,8 +10,9 @@
 //! link where a megabyte takes longer than the time between two heartbeats would carry nothing but
 //! copies of it.
 //!
-//! A follower that takes less than the others, or whose link carries less, does not hold them up,
-//! and would have ever more under way. raft-rs counts messages, and does not see how long they are.
+//! A follower that takes less than the others, or whose link carries less, is [waited
+//! for](super::pacing) only a little, and would have ever more under way. raft-rs counts messages,
+//! and does not see how long they are.
 //! So it may have few of them under way while there are long ones, and of those only so much is
 //! sent as fits into a *window*. The rest is dropped, and raft-rs begins anew from what the
 //! follower has acknowledged as soon as there is room.

@@ -37,7 +37,7 @@ const CUT_BYTES_MAX: usize = 8 << 20;
 
 /// The last index that the members have who can be served from a leader's log.
 #[derive(Clone, Copy, Debug)]
-struct Held {
+struct Holdings {
     by_all: Index,
     /// By those that are heard of.
     by_present: Index,
@@ -61,9 +61,9 @@ fn is_from_leader(message: &Message) -> bool {
 }
 
 impl Replica {
-    fn held_by_members(&self) -> Held {
+    fn held_by_members(&self) -> Holdings {
         let (base, all) = (self.log.base(), Index(self.raw.raft.raft_log.committed));
-        let mut held = Held { by_all: all, by_present: all, is_slowest_fed: false };
+        let mut held = Holdings { by_all: all, by_present: all, is_slowest_fed: false };
         for (&id, progress) in self.raw.raft.prs().iter().filter(|(id, _)| **id != self.me.0) {
             let Some(last) = last_held(progress, base) else { continue };
             let silent_ticks = || self.rank_of(id).map_or(u32::MAX, |rank| self.silent_ticks[rank]);
@@ -114,7 +114,7 @@ impl Replica {
             false => {
                 // Leaders of earlier versions say zero.
                 let last = self.lacked_from.0.checked_sub(1).map_or(self.applied.0, Index);
-                Held { by_all: last, by_present: last, is_slowest_fed: false }
+                Holdings { by_all: last, by_present: last, is_slowest_fed: false }
             }
         };
         let share_bytes = (self.store.bytes() / STORE_SHARE) as usize;
