@@ -231,6 +231,8 @@ fn a_follower_that_has_been_silent_for_a_while_holds_up_nobody() {
     play.stage.world.freeze(at(3), 2 * SECOND);
     let outcome = play.write(Load::Rate(24), SECOND);
     assert_eq!((outcome.errors, outcome.longer_than(20 * MILLI)), (0, 0));
+    // A write that is held to the end has no latency.
+    assert!(outcome.mebibytes() >= 23, "{} MiB", outcome.mebibytes());
 }
 
 #[test]
