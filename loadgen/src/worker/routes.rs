@@ -71,8 +71,11 @@ impl Endpoint {
 #[derive(Debug)]
 pub(super) struct Routes {
     owner_of_slot: Vec<u16>,
-    /// All who may answer reads of a slot, where that is not the owner alone.
-    readers_of_slot: Vec<Vec<u16>>,
+    /// Each slot's place in `readers`; empty where only owners answer.
+    readers_of_slot: Vec<u16>,
+    /// All who may answer reads, once for each run of slots that have the same. A list for each
+    /// slot would not stay in the processor's cache.
+    readers: Vec<Vec<u16>>,
     read_from: ReadFrom,
     /// Which of them is next.
     reader_turn: usize,
@@ -96,6 +99,7 @@ impl Routes {
         let mut routes = Routes {
             owner_of_slot: vec![NOBODY; slots],
             readers_of_slot: Vec::new(),
+            readers: Vec::new(),
             read_from,
             reader_turn: 0,
             homeless: VecDeque::new(),
@@ -114,9 +118,14 @@ impl Routes {
         // Only who serves something is resolved and connected to.
         let mut endpoint_of_server = vec![None; map.servers().len()];
         if self.read_from != ReadFrom::Leader {
-            self.readers_of_slot = (0..proto::slot::SLOTS)
-                .map(|slot| readers(map, slot, &mut endpoint_of_server, endpoints))
-                .collect();
+            self.readers.clear();
+            self.readers_of_slot.clear();
+            for slot in 0..proto::slot::SLOTS {
+                if slot == 0 || map.holders(slot) != map.holders(slot - 1) {
+                    self.readers.push(readers(map, slot, &mut endpoint_of_server, endpoints));
+                }
+                self.readers_of_slot.push((self.readers.len() - 1) as u16);
+            }
         }
         for (slot, owner) in (0u16..).zip(self.owner_of_slot.iter_mut()) {
             *owner = NOBODY;
@@ -145,9 +154,10 @@ impl Routes {
     /// take turns.
     #[inline]
     pub fn reader(&mut self, slot: u16) -> Option<usize> {
-        let Some(readers) = self.readers_of_slot.get(usize::from(slot)) else {
+        let Some(&run) = self.readers_of_slot.get(usize::from(slot)) else {
             return self.owner(slot);
         };
+        let readers = &self.readers[usize::from(run)];
         self.reader_turn = self.reader_turn.wrapping_add(1);
         let place = self.reader_turn.checked_rem(readers.len());
         let reader = place.and_then(|place| readers.get(place));
@@ -239,6 +249,21 @@ mod tests {
             let mut routes = Routes::new(&map, read_from, &mut endpoints);
             assert_eq!([(); 4].map(|()| routes.reader(7)), expected.map(Some));
             assert_eq!((routes.owner(7), routes.reader(200)), (Some(0), None));
+        }
+    }
+
+    #[test]
+    fn each_slot_is_read_from_those_who_hold_it_by_the_latest_map() {
+        let first = map(b"*1\r\n*3\r\n:0\r\n:16383\r\n*2\r\n$9\r\n127.0.0.1\r\n:1\r\n");
+        let second = map(
+            b"*2\r\n*3\r\n:0\r\n:99\r\n*2\r\n$9\r\n127.0.0.1\r\n:1\r\n\
+            *4\r\n:100\r\n:16383\r\n*2\r\n$9\r\n127.0.0.1\r\n:1\r\n*2\r\n$9\r\n127.0.0.2\r\n:1\r\n",
+        );
+        let mut endpoints = Vec::new();
+        let mut routes = Routes::new(&first, ReadFrom::Replica, &mut endpoints);
+        routes.apply(&second, &mut endpoints);
+        for (slot, expected) in [(0, [0, 0]), (99, [0, 0]), (100, [1, 0]), (16_383, [1, 0])] {
+            assert_eq!([(); 2].map(|()| routes.reader(slot)), expected.map(Some), "slot {slot}");
         }
     }
 }
