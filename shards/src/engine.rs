@@ -283,8 +283,12 @@ impl Core {
     fn take_requests(&mut self, now: Now, batch: &mut RequestBatch, outputs: &mut Outputs) {
         let deadline = Nanos(now.monotonic.0 + self.config.request_deadline.0);
         self.announce_requests(batch);
+        let mut warmed = 0;
         for number in 0..batch.requests().len() {
             let request = batch.requests()[number];
+            if request.read_from == ReadFrom::Stale && number >= warmed {
+                warmed = self.warm_stale_requests(batch, number);
+            }
             let shard = request.shard;
             assert!(self.router.has(shard), "a request for shard {shard}, which does not exist");
             if self.admission.concerns(shard, batch.command_bytes(&request).len())

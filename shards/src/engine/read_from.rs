@@ -18,6 +18,7 @@ use crate::ids::{Address, Nanos, ShardId};
 use crate::reply::{Reply, Status, Token};
 use crate::reply_item::ReplyItem;
 use crate::request::ReadFrom;
+use crate::store::WARM_COMMANDS_MAX;
 
 impl Core {
     /// Takes a read of a connection of this core that `read_from` may answer. Says whether it was
@@ -133,12 +134,16 @@ impl Core {
         let shard = header.shard;
         let is_known = self.router.has(shard);
         let view = if is_known { self.router.view(shard) } else { LeaderView::default() };
-        let mut ordinal = 0;
-        while let Some(Ok((flags, command))) = items.next_request() {
+        let (mut ordinal, mut warmed) = (0, 0);
+        while let (rest, Some(Ok((flags, command)))) = (items, items.next_request()) {
             let origin = Origin::Remote { to: from, batch: header.batch, ordinal };
             let is_read = crate::command::is_encoded_read(command);
             let parcel = Parcel { origin, ordered: false, is_read, command, deadline };
             let read_from = flags.read_from();
+            if read_from == ReadFrom::Stale && ordinal >= warmed {
+                self.warm_stale_items(shard, rest);
+                warmed = ordinal + WARM_COMMANDS_MAX as u32;
+            }
             let taken = match is_read && is_known && from.node == self.own.node {
                 true if read_from != ReadFrom::Stale && self.leads(shard) => {
                     Some(self.submit(shard, &parcel))

@@ -6,13 +6,20 @@
 //! (software pipelining: S. Chen et al., "Improving hash join performance through prefetching",
 //! 2004). What a store does for keys is in `store/warm.rs`.
 //!
+//! Stale reads are answered one by one as they come, so their keys are asked for here, a group at a
+//! time and whatever their shards. Other reads gather in their replica, which looks them up
+//! together; to ask for them here as well gained nothing with 256 shards, and cost 4 % with 32.
+//!
 //! Invariant: nothing is changed, and nothing but time depends on what is asked for.
 
 use super::Core;
+use super::frames::Items;
 use super::homes::Member;
 use super::replica::Replica;
+use crate::command::Command;
 use crate::ids::ShardId;
-use crate::store::prefetch_fields;
+use crate::request::{ReadFrom, RequestBatch};
+use crate::store::{Store, WARM_COMMANDS_MAX, prefetch_fields};
 
 /// Fewer replicas stay in the caches: with 12 it gained nothing.
 const REPLICAS_MIN: usize = 16;
@@ -68,6 +75,31 @@ impl<S: Iterator<Item = ShardId>> Warming<S> {
             replica.prefetch_parts();
         }
         replica_of(core, third).into_iter().for_each(prefetch_fields);
+    }
+}
+
+impl Core {
+    /// Asks for what the stale reads among the next requests of `batch` will find, from the one
+    /// with this `number` on. Returns the number of the first that it has not looked at.
+    pub(super) fn warm_stale_requests(&self, batch: &RequestBatch, number: usize) -> usize {
+        let requests = batch.requests()[number..].iter().take(WARM_COMMANDS_MAX);
+        let end = number + requests.len();
+        let stale = requests.filter(|request| request.read_from == ReadFrom::Stale);
+        self.warm_reads(stale.map(|request| (request.shard, batch.command_bytes(request))));
+        end
+    }
+
+    /// The same for the next [`WARM_COMMANDS_MAX`] reads that a sibling has sent for `shard`.
+    pub(super) fn warm_stale_items(&self, shard: ShardId, mut items: Items<'_>) {
+        let reads = std::iter::from_fn(|| items.next_request()?.ok()).take(WARM_COMMANDS_MAX);
+        let stale = reads.filter(|(flags, _)| flags.read_from() == ReadFrom::Stale);
+        self.warm_reads(stale.map(|(_, command)| (shard, command)));
+    }
+
+    fn warm_reads<'a>(&'a self, reads: impl Iterator<Item = (ShardId, &'a [u8])>) {
+        Store::warm_reads(reads.filter_map(|(shard, command)| {
+            Some((replica_of(self, Some(shard))?.store(), Command::key(command).ok()?.0))
+        }));
     }
 }
 

@@ -52,6 +52,7 @@ pub use scrub::ScrubProgress;
 pub use snapshot::{RestoreError, Restorer, SnapshotProgress};
 pub use stages::{STAGE_LIFE, STAGES_MAX};
 pub use touches::TOUCH_BYTES;
+pub(crate) use warm::WARM_COMMANDS_MAX;
 pub use warm::{Ahead, Lookup};
 
 use crate::collections::Kind;
@@ -74,7 +75,6 @@ use stages::Stages;
 use std::fmt;
 use table::{KeyHash, KeyName, Keys, Table};
 use touches::Touches;
-use warm::WARM_COMMANDS_MAX;
 
 /// Due entries removed in one round at the start of a log entry, at most. `upkeep.rs` says how many
 /// rounds an entry is worth.

@@ -30,7 +30,7 @@ use super::table::{Changes, KeyHash};
 
 /// Commands, or touches, walked through at once. More would push the first ones out of the nearest
 /// cache.
-pub(super) const WARM_COMMANDS_MAX: usize = 32;
+pub(crate) const WARM_COMMANDS_MAX: usize = 32;
 /// How far ahead is asked again. Groups of up to eight keys gained nothing by it.
 const AGAIN_KEYS: usize = 6;
 /// A store whose entries have no more on the average does not ask for the middle of any.
@@ -238,6 +238,31 @@ impl Store {
     /// them.
     pub(crate) fn warm_writes<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         self.warm_hashes(keys.map(|key| self.hash(key)));
+    }
+
+    /// Brings what reads will need into the caches, each of a key in a store of its own; at most
+    /// [`WARM_COMMANDS_MAX`] of them.
+    #[inline(never)]
+    pub(crate) fn warm_reads<'a>(reads: impl Iterator<Item = (&'a Store, &'a [u8])>) {
+        let mut group = [None; WARM_COMMANDS_MAX];
+        let mut count = 0;
+        for (place, (store, key)) in group.iter_mut().zip(reads) {
+            let hash = store.hash(key);
+            store.table.prefetch_part(hash);
+            *place = Some((store, hash));
+            count += 1;
+        }
+        let reads = group[..count].iter().flatten();
+        reads.clone().for_each(|&(store, hash)| store.table.prefetch_way(hash));
+        reads.clone().for_each(|&(store, hash)| store.table.prefetch_chunk(hash));
+        let mut found = [Address::NONE; WARM_COMMANDS_MAX];
+        for (address, &(store, hash)) in found.iter_mut().zip(reads.clone()) {
+            *address = store.table.candidate(hash, |other| store.entries.prefetch_start(other));
+        }
+        let entries =
+            reads.zip(found).filter_map(|(read, address)| Some((read.0, address.some()?)));
+        entries.clone().for_each(|(store, entry)| store.entries.prefetch_start(entry));
+        entries.for_each(|(store, entry)| _ = store.entries.prefetch_end(entry));
     }
 
     /// [`Store::warm_writes`] for keys of which only the hash is known.
