@@ -83,7 +83,8 @@ impl Replica {
                 progress.state == ProgressState::Replicate
                     && progress.matched + CAUGHT_UP_ENTRIES >= last
             });
-            if caught_up {
+            // One that had everything when its link broke is probed until something is written.
+            if caught_up || self.keeps_up(learner) {
                 self.propose_change(ConfChangeType::AddNode, learner);
                 return;
             }
