@@ -50,7 +50,7 @@ use self::frames::{Items, Message, Messages, RepliesHeader, RequestsHeader};
 use self::homes::{Home, Member, send_formation};
 use self::journal::{Journal, Waiting};
 use self::outbox::Outbox;
-use self::replica::{Persisting, Replica};
+use self::replica::{Persisting, Replica, SnapshotUse};
 use self::router::{Parked, Router};
 use self::siblings::SiblingReads;
 use self::transfers::{Ended, Transfers};
@@ -615,6 +615,7 @@ impl Core {
     fn take_chunk(&mut self, from: Address, chunk: &frames::SnapshotChunk<'_>) {
         let shard = chunk.shard;
         let is_ours = self.replica_mut(shard).is_some_and(|replica| replica.id() == chunk.to);
+        self.make_room_for_chunk();
         let (mut ack, arrived) = self.transfers.receive(&self.config, from, chunk);
         if !is_ours {
             ack.received = frames::SnapshotAck::REFUSED;
@@ -634,10 +635,20 @@ impl Core {
         }
     }
 
+    /// Stores that were replaced have to go faster than the next ones come. By ticks alone a node
+    /// that gets snapshots of all its shards would hold most of them twice.
+    fn make_room_for_chunk(&mut self) {
+        for place in 0..self.inhabited.len() {
+            if self.replica_mut(self.inhabited[place]).is_some_and(Replica::free_former_store) {
+                return;
+            }
+        }
+    }
+
     fn end_transfer(&mut self, ended: Ended) {
         if let Some(replica) = self.replica_mut(ended.shard) {
             if ended.is_reading {
-                replica.abandon_snapshot();
+                replica.abandon_snapshot(SnapshotUse::Transfer);
             }
             replica.report_snapshot(ended.to, ended.is_done);
         }
@@ -649,7 +660,7 @@ impl Core {
         let ended = self.transfers.pump(&mut self.outbox, |shard, out, bytes_max| {
             match homes.get_mut(usize::from(shard.0)) {
                 Some(Some(Home { member: Member::Replica(replica), .. })) => {
-                    replica.snapshot_chunk(out, bytes_max)
+                    replica.snapshot_chunk(SnapshotUse::Transfer, out, bytes_max)
                 }
                 _ => SnapshotProgress::Abandoned,
             }

@@ -27,6 +27,17 @@ pub enum RecoverError {
         /// Its leader.
         leader: u16,
     },
+    /// The order was given, and its outcome is not known.
+    #[error(
+        "node {from} was told, and does not lead shard {shard} yet: it has to write the shard anew \
+         first, or has refused and logged why"
+    )]
+    NotYet {
+        /// The shard.
+        shard: ShardId,
+        /// The node that it is to go on from.
+        from: NodeId,
+    },
     /// What can go wrong with any order that is passed on to a core.
     #[error(transparent)]
     Order(#[from] TransferError),
@@ -38,6 +49,7 @@ impl RecoverError {
         match self {
             RecoverError::NotAccepted => StatusCode::BAD_REQUEST,
             RecoverError::HasLeader { .. } => StatusCode::CONFLICT,
+            RecoverError::NotYet { .. } => StatusCode::GATEWAY_TIMEOUT,
             RecoverError::Order(error) => error.status(),
         }
     }
@@ -80,5 +92,5 @@ pub async fn recover(
     let home = report.replicas().find(|(_, status)| status.shard == shard).map(|(core, _)| core);
     let Some(core) = home else { return Err(TransferError::NotLeader(shard).into()) };
     command(collector, core, AdminCommand::Recover { shard }).await?;
-    Ok(wait_for_leader(collector, shard, from).await?)
+    wait_for_leader(collector, shard, from).await.map_err(|_| RecoverError::NotYet { shard, from })
 }

@@ -146,6 +146,7 @@ fn a_flipped_bit_in_memory_is_found_and_its_replica_rebuilt_while_clients_notice
             (flipped.elapsed() - found).as_millis()
         );
         assert_eq!(metric(&cluster, node, "coracle_shards_quarantined"), Some(0));
+        assert!(metric(&cluster, node, "coracle_core_snapshots_restored_total") >= Some(1));
         cluster.wait_until_ready();
         let before = done.load(Ordering::Relaxed);
         while done.load(Ordering::Relaxed) < before + 1_000 {

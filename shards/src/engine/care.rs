@@ -127,9 +127,20 @@ impl Core {
                 self.with_replica(shard, outputs, |replica, courier| {
                     replica.quarantine(now.monotonic, Finding::Damage, courier)
                 });
+                self.install_again(shard);
                 self.mark_dirty(shard);
                 Some(0)
             }
+        }
+    }
+
+    /// An installation under way has begun by saying that its store is sound.
+    fn install_again(&mut self, shard: ShardId) {
+        if let Some(Some(Home { member: Member::Replica(replica), .. })) =
+            self.homes.get_mut(usize::from(shard.0))
+            && replica.is_installing()
+        {
+            replica.install(&mut self.journal);
         }
     }
 

@@ -6,14 +6,19 @@
 //! On a disk without, each write takes along at least as much of a checkpoint as it has of anything
 //! else: the log comes to an end of its growth however much is written.
 
+use raft::eraftpb::HardState;
+
 use super::Core;
 use super::homes::{Home, Member};
 use super::journal::CheckpointUnderWay;
+use super::replica::SnapshotUse;
 use crate::store::SnapshotProgress;
 use crate::wal::{ReplicaRecord, Stage};
 
 /// Bytes of a checkpoint that go with a write at least. They cost hardly more than a few.
 const SHARE_BYTES_MIN: usize = 128 << 10;
+/// The same while a replica waits for one: a disk that syncs slowly is used as fully as by entries.
+const AWAITED_SHARE_BYTES_MIN: usize = 1 << 20;
 
 impl Core {
     /// Once per tick: begins a checkpoint if the log has outgrown what the stores hold.
@@ -43,7 +48,8 @@ impl Core {
                 let generation = replica
                     .with_unapplied(|entries| writer.begin_checkpoint(shard, &head, entries));
                 let store_bytes = replica.store().bytes();
-                let begun = CheckpointUnderWay { shard, generation, store_bytes, pace };
+                let purpose = SnapshotUse::Checkpoint;
+                let begun = CheckpointUnderWay { shard, generation, store_bytes, pace, purpose };
                 self.journal.checkpoints.push_back(begun);
             }
             (Member::Replica(replica), None) if replica.formation().is_some() => {
@@ -62,11 +68,13 @@ impl Core {
         let beside_bytes = writer.next_frame_bytes();
         // What a frame leaves of a segment because it does not fit is as good as written.
         let bytes_max = writer.next_frame_bytes_max().unwrap_or(usize::MAX);
+        let share_bytes_min =
+            if self.journal.is_installing() { AWAITED_SHARE_BYTES_MIN } else { SHARE_BYTES_MIN };
         loop {
             self.begin_checkpoints();
             let Some(&under_way) = self.journal.checkpoints.front() else { return };
             let share_bytes = self.journal.pace().factor() as usize * beside_bytes;
-            let full_bytes = bytes_max.min(beside_bytes + share_bytes.max(SHARE_BYTES_MIN));
+            let full_bytes = bytes_max.min(beside_bytes + share_bytes.max(share_bytes_min));
             let Some(writer) = self.journal.writer() else { return };
             writer.want();
             let left_bytes = full_bytes.saturating_sub(writer.next_frame_bytes());
@@ -78,18 +86,24 @@ impl Core {
     }
 
     fn add_chunk(&mut self, under_way: CheckpointUnderWay, bytes_max: usize) {
-        let CheckpointUnderWay { shard, generation, .. } = under_way;
+        let CheckpointUnderWay { shard, generation, purpose, .. } = under_way;
         let Some(writer) = self.journal.writer() else { return };
         let mut progress = SnapshotProgress::Abandoned;
+        let mut hard_state = HardState::default();
         if let Some(Some(Home { member: Member::Replica(replica), .. })) =
             self.homes.get_mut(usize::from(shard.0))
         {
             writer.checkpoint_chunk(shard, generation, |out| {
-                progress = replica.snapshot_chunk(out, bytes_max);
+                progress = replica.snapshot_chunk(purpose, out, bytes_max);
             });
+            hard_state = replica.log().hard_state();
         }
         match progress {
             SnapshotProgress::More => return,
+            SnapshotProgress::Done if purpose == SnapshotUse::Installation => {
+                writer.end_replacement(shard, generation, &hard_state);
+                self.mark_dirty(shard);
+            }
             SnapshotProgress::Done => writer.end_checkpoint(shard, generation),
             SnapshotProgress::Abandoned => writer.abandon_checkpoint(shard, generation),
         }

@@ -156,14 +156,15 @@ impl Courier<'_> {
         let index = Index(message.get_snapshot().get_metadata().index);
         let (_, applied) = replica.indices();
         let is_current = index == applied || defect::is(Defect::ApplyTwiceAfterSnapshot);
-        let can_start = self.outbox.reaches(to) && self.transfers.has_room() && is_current;
+        let can_start = self.outbox.reaches(to) && self.transfers.has_room_for(to) && is_current;
         let Some(opening) = can_start.then(|| replica.begin_transfer()).flatten() else {
             replica.report_snapshot(ReplicaId(message.to), false);
             return;
         };
         let mut raft = Vec::new();
         frames::encode_raft(message, &mut raft);
-        self.transfers.start(shard, ReplicaId(message.to), to, raft, opening);
+        let store_bytes = replica.store().bytes();
+        self.transfers.start(shard, ReplicaId(message.to), to, raft, opening, store_bytes);
     }
 }
 

@@ -151,7 +151,7 @@ impl Core {
             }
             Member::Replica(replica) => {
                 if let Message::Probe(_, id) = message {
-                    if let Some(formation) = replica.formation() {
+                    if let Some(formation) = replica.formation_to_tell() {
                         let formed = Message::Formed(shard, formation.clone());
                         send_formation(outbox, shard, from.node, &formed);
                     }
@@ -199,10 +199,10 @@ impl Core {
             Verdict::Wait => return,
             Verdict::Form(formation) => {
                 outputs.events.push(Event::Formed(shard));
-                let mut replica = Replica::found(&self.config, now, shard, home.id, formation);
+                let replica = Replica::found(&self.config, now, shard, home.id, formation);
                 // What a store begins with is in its snapshots alone. A node that starts with other
                 // settings one day must not replay the log with those.
-                self.journal.begin_anew(shard, &mut replica);
+                self.journal.found(shard, &replica);
                 replica
             }
             Verdict::Join => {

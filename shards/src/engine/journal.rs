@@ -11,10 +11,10 @@ use std::collections::VecDeque;
 
 use super::checkpoint_plan::{self, Due, Holder, LogLimits, Pace};
 use super::frames::Message;
-use super::replica::{Persisting, Replica};
+use super::replica::{Persisting, Replica, SnapshotUse};
 use crate::contract::{CoreConfig, DiskOperation, Durability};
 use crate::ids::{NodeId, ShardId};
-use crate::wal::{BatchNumber, Recovered, Writer};
+use crate::wal::{BatchNumber, CheckpointHead, Recovered, Writer};
 
 /// Ticks for which a write may be under way before this core hands its leaderships over (500 ms):
 /// nothing that it proposes can be applied before its own disk has it.
@@ -40,6 +40,8 @@ pub struct CheckpointUnderWay {
     pub store_bytes: u64,
     /// How fast it and those before it have to be written.
     pub pace: Pace,
+    /// Whether it is an installation, which its replica waits for.
+    pub purpose: SnapshotUse,
 }
 
 /// See the module's description.
@@ -82,14 +84,37 @@ impl Journal {
         self.writer.as_mut()
     }
 
-    /// Has the log of a shard begin with what `replica` is now. What it had of that shard is gone.
-    pub fn begin_anew(&mut self, shard: ShardId, replica: &mut Replica) {
-        let (Some(writer), Some(head)) = (&mut self.writer, replica.checkpoint_head()) else {
+    /// Has the log of a shard begin with the empty store of its founder, at once. What it had of
+    /// that shard is gone.
+    pub fn found(&mut self, shard: ShardId, founder: &Replica) {
+        let (Some(writer), Some(head)) = (&mut self.writer, founder.checkpoint_head()) else {
             return;
         };
-        writer.replace(shard, &head, &replica.whole_snapshot());
+        writer.replace(shard, &head, |out| founder.store().snapshot(out));
         writer.want();
         self.checkpoints.retain(|checkpoint| checkpoint.shard != shard);
+    }
+
+    /// Begins the checkpoint of a store of so many bytes that replaces what the log has of its
+    /// shard. Says whether there is a log.
+    pub fn begin_installation(
+        &mut self,
+        shard: ShardId,
+        head: &CheckpointHead,
+        store_bytes: u64,
+    ) -> bool {
+        let Some(writer) = &mut self.writer else { return false };
+        let generation = writer.begin_replacement(shard, head);
+        let (pace, purpose) = (Pace::Hurried, SnapshotUse::Installation);
+        self.checkpoints.retain(|checkpoint| checkpoint.shard != shard);
+        let begun = CheckpointUnderWay { shard, generation, store_bytes, pace, purpose };
+        self.checkpoints.push_back(begun);
+        true
+    }
+
+    /// Whether a replica waits for the end of a checkpoint.
+    pub fn is_installing(&self) -> bool {
+        self.checkpoints.iter().any(|begun| begun.purpose == SnapshotUse::Installation)
     }
 
     /// Lets `waiting` wait until everything added so far is durable.

@@ -11,8 +11,8 @@
 //! has no leader for a while asks around which formation the others belong to, and a leader tells
 //! the nodes that it misses; who hears of a newer formation than its own starts over with nothing.
 //!
-//! Nothing of the new replica is seen outside before its log is durable: it has to write its vote
-//! behind it to be elected.
+//! Nothing of the new replica is seen outside before its log is durable: until then it does not
+//! campaign, and tells nobody that their formation is over.
 
 use raft::eraftpb::{ConfState, HardState};
 
@@ -49,13 +49,21 @@ impl Core {
     /// Carries out what the operator has wished.
     pub(super) fn run_recoveries(&mut self, now: Now, outputs: &mut Outputs) {
         for shard in std::mem::take(&mut self.recoveries) {
-            let is_settled = self.replica_mut(shard).is_none_or(|replica| replica.is_settled());
-            if !is_settled {
-                self.recoveries.push(shard);
-                self.mark_dirty(shard);
-                continue;
-            }
-            if let Err(reason) = self.recover(now, shard, outputs) {
+            let outcome = match self.replica_mut(shard) {
+                Some(replica) if replica.is_provisional() => Err("it is being recovered already"),
+                // The end of the installation brings a turn.
+                Some(replica) if replica.is_installing() => {
+                    self.recoveries.push(shard);
+                    continue;
+                }
+                Some(replica) if !replica.is_settled() => {
+                    self.recoveries.push(shard);
+                    self.mark_dirty(shard);
+                    continue;
+                }
+                _ => self.recover(now, shard, outputs),
+            };
+            if let Err(reason) = outcome {
                 outputs.events.push(Event::RecoverRefused(shard, reason));
             }
         }
@@ -69,6 +77,7 @@ impl Core {
     ) -> Result<(), &'static str> {
         let heard_term = self.router.view(shard).term;
         let settings = StoreSettings::of(&self.config);
+        let is_damaged = self.replica_mut(shard).is_some_and(|replica| replica.has_damaged_store());
         let salvaged =
             self.with_replica(shard, outputs, |replica, courier| match replica.view().leader {
                 Some(_) => Err("its replica here knows a leader"),
@@ -99,11 +108,11 @@ impl Core {
             conf_state,
             entries: Vec::new(),
             store,
-            is_damaged: false,
+            is_damaged,
         };
         let mut replica = Replica::resume(&self.config, now, shard, recovered);
         replica.set_clock(clock);
-        self.journal.begin_anew(shard, &mut replica);
+        replica.install_salvaged(&mut self.journal);
         home.id = id;
         home.member = Member::Replica(Box::new(replica));
         self.mark_dirty(shard);
@@ -116,7 +125,7 @@ impl Core {
         let Some(Some(home)) = self.homes.get_mut(usize::from(shard.0)) else { return };
         home.hear_of(epoch);
         if let Member::Replica(replica) = &home.member
-            && let Some(formation) = replica.formation()
+            && let Some(formation) = replica.formation_to_tell()
             && is_newer(formation.epoch, epoch)
         {
             let formed = Message::Formed(shard, formation.clone());
@@ -154,7 +163,7 @@ impl Core {
     pub(super) fn tick_formation(&mut self, shard: ShardId) {
         let Some(Some(home)) = self.homes.get_mut(usize::from(shard.0)) else { return };
         let Member::Replica(replica) = &home.member else { return };
-        let Some(formation) = replica.formation() else { return };
+        let Some(formation) = replica.formation_to_tell() else { return };
         let is_astray = replica.view().leader.is_none();
         home.astray_ticks = if is_astray { home.astray_ticks.saturating_add(1) } else { 0 };
         let is_due = match is_astray {

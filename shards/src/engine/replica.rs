@@ -28,6 +28,7 @@ mod comparison;
 mod following;
 mod gathering;
 mod inspect;
+mod installing;
 mod lanes;
 mod office;
 mod pacing;
@@ -53,7 +54,8 @@ use self::claims::Claims;
 use self::comparison::Comparison;
 use self::following::Asked;
 use self::gathering::{Gathered, Proposed};
-pub use self::inspect::SnapshotOpening;
+pub use self::inspect::{SnapshotOpening, SnapshotUse};
+use self::installing::Staged;
 use self::lanes::LongMessages;
 pub use self::lanes::long_bytes_min;
 use self::office::{CAUGHT_UP_ENTRIES, SILENT_TICKS_MAX, heartbeat_ticks};
@@ -98,16 +100,6 @@ const IDLE_STAMP_INTERVAL_MS: u64 = 5_000;
 const KEEPS_UP_TICKS: usize = 5;
 /// Readies worked off in one turn before other shards get theirs.
 const READIES_PER_TURN: usize = 8;
-
-/// A snapshot that has arrived whole and waits for raft-rs to accept it.
-#[derive(Debug)]
-struct Staged {
-    index: Index,
-    formation: Formation,
-    store: Box<Store>,
-    /// The store's snapshot as it came, where it must go into the log.
-    bytes: Vec<u8>,
-}
 
 /// A replica that is, or wants to become, part of a shard.
 pub struct Replica {
@@ -176,6 +168,12 @@ pub struct Replica {
     /// Whether raft-rs has an entry that it was not asked to send.
     has_unsent_proposal: bool,
     staged: Option<Staged>,
+    /// The index of a snapshot that was restored, until somebody waits for it to be durable.
+    restored: Option<Index>,
+    /// Whether it is the operator's new beginning of a shard, and a crash would undo that.
+    is_provisional: bool,
+    /// What the store is being read for, if it is.
+    snapshot_use: Option<SnapshotUse>,
     /// Ticks for which a replica that came back with its log says nothing to candidates.
     muted_ticks: u32,
     /// What candidates have asked it meanwhile: the last question of each.
@@ -353,6 +351,9 @@ impl Replica {
             held_messages: VecDeque::new(),
             has_unsent_proposal: false,
             staged: None,
+            restored: None,
+            is_provisional: false,
+            snapshot_use: None,
             muted_ticks: 0,
             held_votes: Vec::new(),
             joins: Vec::new(),
@@ -579,8 +580,8 @@ impl Replica {
         // accepted and not yet handed out must then stay staged.
         let accepted = self.raw.raft.raft_log.unstable.snapshot.as_ref();
         if accepted.is_some_and(|snapshot| snapshot.get_metadata().index == index.0) {
-            let Arrived { formation, store, bytes, .. } = arrived;
-            self.staged = Some(Staged { index, formation, store: Box::new(store), bytes });
+            let Arrived { formation, store, .. } = arrived;
+            self.staged = Some(Staged { index, formation, store: Box::new(store) });
         }
         true
     }
@@ -630,12 +631,13 @@ impl Replica {
         let muted = usize::from(self.muted_ticks > 0);
         let ticks = self.election_timeout_ticks(is_draining) + muted;
         self.raw.raft.set_randomized_election_timeout(ticks);
-        if !self.has_forgotten() {
+        let stands_back = self.stands_back();
+        if !self.has_forgotten() && !stands_back {
             self.raw.tick();
         }
         self.tick_mute();
         self.tick_long_messages();
-        if self.is_alone() && self.raw.raft.state == StateRole::Follower {
+        if self.is_alone() && self.raw.raft.state == StateRole::Follower && !stands_back {
             // Nobody else can lead, and nobody's lease rests on this replica.
             let _ = self.raw.campaign();
         }
@@ -672,6 +674,14 @@ impl Replica {
             let is_old = self.store.stamp().0 + IDLE_STAMP_INTERVAL_MS <= running.0;
             self.stamp_wanted |= next_due.is_some() && is_old;
         }
+    }
+
+    /// Whether it is the only voter and must not campaign yet. Such a one is elected without a
+    /// write, and raft-rs panics at a new leader whose log is not durable.
+    fn stands_back(&self) -> bool {
+        let log = &self.raw.raft.raft_log;
+        let is_unwritten = || self.is_provisional || log.persisted < log.last_index();
+        !self.leads() && is_unwritten() && self.is_alone()
     }
 
     /// Candidates get their answers when an election timeout has passed since the start.

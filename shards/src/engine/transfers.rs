@@ -1,26 +1,31 @@
 //! Snapshots on their way to and from other replicas, in chunks on the bulk lane.
 //!
 //! A snapshot shows the applied index of the moment when raft-rs decided to send it. It is read
-//! from the store as its chunks leave, with a window of unacknowledged bytes that sets the pace,
-//! and a few snapshots per core at a time. raft-rs may not send further ones meanwhile. The
-//! receiver builds the store from the chunks as they arrive, in order; a gap, a stall or a lost
+//! from the store as its chunks leave, with a window of unacknowledged bytes that sets the pace.
+//! The receiver builds the store from the chunks as they arrive, in order; a gap, a stall or a lost
 //! link ends the transfer, and raft-rs tries again.
+//!
+//! A core sends two long snapshots at a time, or many short ones; raft-rs asks for further ones
+//! with each heartbeat. The two go to different cores: a receiver holds each beside the store that
+//! it will replace, and the sooner one has arrived, the less was written meanwhile.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::frames::{SnapshotAck, SnapshotChunk};
 use super::outbox::Outbox;
 use super::replica::SnapshotOpening;
-use crate::contract::{CoreConfig, Durability, Lane};
+use crate::contract::{CoreConfig, Lane};
 use crate::ids::{Address, Formation, ReplicaId, ShardId};
 use crate::store::{Restorer, SnapshotProgress, Store, StoreSettings};
 
-/// Outgoing snapshots of one core at a time: what changes meanwhile is held in memory.
-const OUTGOING_MAX: usize = 2;
+/// Outgoing snapshots of one core at a time, however short they are.
+const OUTGOING_MAX: usize = 32;
 /// Bytes of one chunk.
 const CHUNK_BYTES: usize = 128 << 10;
 /// Bytes under way without acknowledgement.
 const WINDOW_BYTES: u64 = 1 << 20;
+/// No snapshot begins while others may have so much under way.
+const ALL_WINDOWS_BYTES: u64 = 2 * WINDOW_BYTES;
 /// Ticks without progress after which a transfer is given up (5 s).
 const STALL_TICKS: u32 = 100;
 
@@ -33,6 +38,8 @@ struct Outgoing {
     raft: Vec<u8>,
     /// What goes before the store; taken by the first chunk.
     opening: Vec<u8>,
+    /// How much of a window it may fill. One that fills it all is *long*.
+    window_bytes: u64,
     sent: u64,
     acknowledged: u64,
     /// Whether the store has been read to its end.
@@ -54,8 +61,7 @@ struct Incoming {
     /// The opening and the store that the bytes so far come to.
     opening: SnapshotOpening,
     restorer: Restorer,
-    /// The store's snapshot as it came, if it must go into a log.
-    bytes: Option<Vec<u8>>,
+    idle_ticks: u32,
 }
 
 /// How an outgoing transfer ended.
@@ -80,8 +86,6 @@ pub struct Arrived {
     pub formation: Formation,
     /// The state.
     pub store: Store,
-    /// The store's snapshot as it came; empty where there is no log.
-    pub bytes: Vec<u8>,
 }
 
 /// All transfers of a core.
@@ -111,12 +115,21 @@ impl Transfers {
         self.outgoing.len() + self.incoming.len()
     }
 
-    /// Whether another snapshot may be sent.
+    /// Whether another snapshot may be sent to anybody.
     pub fn has_room(&self) -> bool {
-        self.outgoing.len() < OUTGOING_MAX
+        let windows_bytes: u64 = self.outgoing.iter().map(|transfer| transfer.window_bytes).sum();
+        self.outgoing.len() < OUTGOING_MAX && windows_bytes < ALL_WINDOWS_BYTES
     }
 
-    /// Starts to send a snapshot, whose store is being read from now on. `opening` goes first.
+    /// Whether one may be sent to this core.
+    pub fn has_room_for(&self, to: Address) -> bool {
+        let mut long =
+            self.outgoing.iter().filter(|transfer| transfer.window_bytes == WINDOW_BYTES);
+        self.has_room() && !long.any(|transfer| transfer.address == to)
+    }
+
+    /// Starts to send a snapshot, whose store of `store_bytes` is being read from now on. `opening`
+    /// goes first.
     pub fn start(
         &mut self,
         shard: ShardId,
@@ -124,6 +137,7 @@ impl Transfers {
         address: Address,
         raft: Vec<u8>,
         opening: Vec<u8>,
+        store_bytes: u64,
     ) {
         self.next += 1;
         self.outgoing.push_back(Outgoing {
@@ -133,6 +147,7 @@ impl Transfers {
             address,
             raft,
             opening,
+            window_bytes: store_bytes.min(WINDOW_BYTES),
             sent: 0,
             acknowledged: 0,
             is_read: false,
@@ -205,6 +220,11 @@ impl Transfers {
 
     /// Counts a tick; returns transfers that are given up because nothing moves.
     pub fn tick(&mut self) -> Vec<Ended> {
+        // A sender says nothing when it gives up, and may never send another.
+        self.incoming.retain(|_, incoming| {
+            incoming.idle_ticks += 1;
+            incoming.idle_ticks < 2 * STALL_TICKS
+        });
         let mut ended = Vec::new();
         self.outgoing.retain_mut(|transfer| {
             transfer.idle_ticks += 1;
@@ -275,17 +295,15 @@ impl Incoming {
             received: 0,
             opening: SnapshotOpening::default(),
             restorer: Restorer::new(StoreSettings::of(config)),
-            bytes: (config.durability == Durability::Fsync).then(Vec::new),
+            idle_ticks: 0,
         }
     }
 
     /// Takes the next bytes; says whether they make sense.
     fn feed(&mut self, bytes: &[u8]) -> bool {
         self.received += bytes.len() as u64;
+        self.idle_ticks = 0;
         let Some(rest) = self.opening.feed(bytes) else { return false };
-        if let Some(kept) = &mut self.bytes {
-            kept.extend_from_slice(rest);
-        }
         // A snapshot carries keys and values, and for each less than twice what it counts for. The
         // limit may have been changed since this node was configured.
         self.restorer.feed(rest).is_ok()
@@ -297,7 +315,6 @@ impl Incoming {
             raft: raft.to_vec(),
             formation: self.opening.finish()?,
             store: self.restorer.finish().ok()?,
-            bytes: self.bytes.unwrap_or_default(),
         })
     }
 }
@@ -309,6 +326,38 @@ mod tests {
     use crate::ids::{CoreIndex, Index, NodeId, Version};
     use crate::store::Answer;
     use crate::wal::tests::config;
+
+    #[test]
+    fn many_short_snapshots_leave_at_once_and_of_long_ones_two_for_different_cores() {
+        let to = |node| Address { node: NodeId(node), core: CoreIndex(0) };
+        for (store_bytes, nodes, expected) in
+            [(1 << 10, 1, OUTGOING_MAX), (256 << 10, 1, 8), (1 << 30, 1, 1), (1 << 30, 4, 2)]
+        {
+            let mut transfers = Transfers::new(5);
+            for address in (0..100).map(|number| to(2 + number % nodes)) {
+                if transfers.has_room_for(address) {
+                    let (raft, opening) = Default::default();
+                    transfers.start(ShardId(0), ReplicaId(1), address, raft, opening, store_bytes);
+                }
+            }
+            assert_eq!(transfers.len(), expected, "{store_bytes} bytes for {nodes} nodes");
+        }
+    }
+
+    #[test]
+    fn what_has_come_of_a_snapshot_is_kept_while_more_comes_and_dropped_when_nothing_does() {
+        let from = Address { node: NodeId(2), core: CoreIndex(0) };
+        let mut transfers = Transfers::new(5);
+        for offset in 0..3 {
+            let (shard, to, bytes) = (ShardId(0), ReplicaId(1), &[0]);
+            let chunk =
+                SnapshotChunk { shard, transfer: 3, to, offset, total: 0, raft: &[], bytes };
+            assert_eq!(transfers.receive(&config(), from, &chunk).0.received, offset + 1);
+            (0..STALL_TICKS).for_each(|_| _ = transfers.tick());
+        }
+        (0..STALL_TICKS).for_each(|_| _ = transfers.tick());
+        assert_eq!(transfers.len(), 0);
+    }
 
     #[test]
     fn a_shard_whose_limit_was_raised_is_taken_over_all_the_same() {

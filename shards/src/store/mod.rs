@@ -333,6 +333,11 @@ impl Store {
         self.retired.free_some();
     }
 
+    /// Whether there is such memory, also of a store that this one has replaced.
+    pub fn has_memory_to_free(&self) -> bool {
+        !self.retired.is_empty()
+    }
+
     /// Whether the next entry should bring a secret for the hashes of keys: none has so far.
     pub fn wants_key_secret(&self) -> bool {
         self.key_secret == 0 && self.table.len() == 0

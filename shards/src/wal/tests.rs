@@ -419,6 +419,43 @@ fn a_log_that_is_written_anew_holds_the_same_and_nothing_else() {
 }
 
 #[test]
+fn a_vote_outlives_the_log_that_a_replacement_releases() {
+    let mut writer = Writer::resume(IDENTITY, SEGMENT, &Recovered::default());
+    let mut files = Files::default();
+    let mut write = |writer: &mut Writer| {
+        writer.want();
+        let operation = writer.next_write().expect("a write");
+        files.write(&operation, usize::MAX);
+        let DiskOperation::Write { id, .. } = operation else { unreachable!("it is a write") };
+        writer.complete(id);
+        writer.release().inspect(|release| files.write(release, 0));
+    };
+    let (shard, id) = (ShardId(0), ReplicaId(11));
+    let hard_state = HardState { term: 7, vote: 12, commit: 1 };
+    writer.replica(shard, &ReplicaRecord { id, stage: Stage::Member(formation()) });
+    writer.hard_state(shard, &hard_state);
+    while writer.segment() < 2 {
+        write(&mut writer);
+    }
+    let head = CheckpointHead {
+        id,
+        formation: formation(),
+        applied: (Index(9), Term(7)),
+        conf_state: ConfState { voters: vec![11, 12, 13], ..ConfState::default() },
+        hard_state,
+        is_damaged: false,
+    };
+    let store = crate::store::Store::new(crate::store::StoreSettings::of(&config()));
+    let generation = writer.begin_replacement(shard, &head);
+    writer.checkpoint_chunk(shard, generation, |out| store.snapshot(out));
+    writer.end_replacement(shard, generation, &head.hard_state);
+    write(&mut writer);
+    assert_eq!(files.0.len(), 1, "the first segment is released");
+    let recovered = files.read().expect("a sound log");
+    assert_eq!(recovered.replicas[&shard].hard_state, HardState { term: 7, vote: 12, commit: 9 });
+}
+
+#[test]
 fn a_record_longer_than_a_segment_gets_one_of_its_own() {
     let mut writer = Writer::resume(IDENTITY, SEGMENT, &Recovered::default());
     let mut files = Files::default();

@@ -2,9 +2,8 @@
 //!
 //! Records that nobody waits for (a commit index that rose, chunks of a checkpoint) wait for the
 //! next frame that somebody does wait for, or for the next tick. What has been gathered and not
-//! written is bounded by what the engine has under way: entries by the replicas' own limits, and
-//! received snapshots by their size. Checkpoints get into the frame that is about to be written,
-//! and wait for nothing.
+//! written is bounded by what the engine has under way: entries, by the replicas' own limits.
+//! Checkpoints get into the frame that is about to be written, and wait for nothing.
 //!
 //! The hot path, per turn of a core: [`Writer::entries`], [`Writer::next_write`] and
 //! [`Writer::release`]. What must not be added there: anything that visits every shard, a second
@@ -35,10 +34,8 @@ const FRAME_BYTES_MAX: usize = 1 << 20;
 const SPARE_BYTES_MAX: usize = 12 << 20;
 /// What the record that names a segment adds to its first frame, at most.
 const SEGMENT_RECORD_BYTES: usize = 64;
-/// What the head of a checkpoint's chunk and the record of its end add to a frame, at most.
+/// What the head of a checkpoint's chunk and the records of its end add to a frame, at most.
 const CHUNK_HEADS_BYTES: usize = 64;
-/// Bytes of a checkpoint's chunk where it is cut from a whole.
-const CHUNK_BYTES: usize = 256 << 10;
 
 /// A frame by its sequence. Records handed over now are durable when this frame is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -272,16 +269,34 @@ impl Writer {
         self.may_release = true;
     }
 
-    /// Adds a snapshot that came from another replica and takes the place of the whole log.
-    pub fn replace(&mut self, shard: ShardId, head: &CheckpointHead, snapshot: &[u8]) {
-        let generation = self.begin(shard, head, true);
-        for chunk in snapshot.chunks(CHUNK_BYTES) {
-            let fill = |out: &mut Vec<u8>| out.extend_from_slice(chunk);
-            record::push_checkpoint_chunk(self.open(shard), shard, generation, fill);
-        }
-        record::push_checkpoint_end(self.open(shard), shard, generation);
+    /// Begins a checkpoint that will take the place of all that the log has of `shard`, and returns
+    /// its generation. Until [its end](Self::end_replacement) nothing but its chunks may be added
+    /// for that shard: it would go on from a state that the log does not have.
+    pub fn begin_replacement(&mut self, shard: ShardId, head: &CheckpointHead) -> u64 {
+        self.begin(shard, head, true)
+    }
+
+    /// Ends such a checkpoint, in the next frame. Term and vote have to be in the same: what said
+    /// them before is released then.
+    pub fn end_replacement(&mut self, shard: ShardId, generation: u64, state: &HardState) {
+        self.end_checkpoint(shard, generation);
+        record::push_hard_state(&mut self.batches[0], shard, state);
+    }
+
+    /// Adds a whole replacement at once, for a store that holds little. `fill` appends its
+    /// snapshot.
+    pub fn replace(
+        &mut self,
+        shard: ShardId,
+        head: &CheckpointHead,
+        fill: impl FnOnce(&mut Vec<u8>),
+    ) {
+        let generation = self.begin_replacement(shard, head);
+        let batch = self.open(shard);
+        record::push_checkpoint_chunk(batch, shard, generation, fill);
+        record::push_checkpoint_end(batch, shard, generation);
+        record::push_hard_state(batch, shard, &head.hard_state);
         self.note_end(shard, generation, self.batch());
-        self.hard_state(shard, &head.hard_state);
     }
 
     /// Somebody waits for everything that was added.

@@ -69,8 +69,6 @@ pub struct Checkers {
     pub differences: u64,
     /// Bytes that clients can have asked for.
     pub asked_bytes_max: usize,
-    /// Bytes that may wait for the disk of a core; a snapshot that has come does so as a whole.
-    pub unwritten_bytes_max: usize,
     /// Offices taken.
     pub elections: u64,
     /// Snapshots restored.
@@ -88,11 +86,7 @@ pub struct Checkers {
 impl Checkers {
     /// Nothing seen yet.
     pub fn new() -> Self {
-        Checkers {
-            asked_bytes_max: ASKED_BYTES_MAX,
-            unwritten_bytes_max: UNWRITTEN_BYTES_MAX,
-            ..Self::default()
-        }
+        Checkers { asked_bytes_max: ASKED_BYTES_MAX, ..Self::default() }
     }
 
     /// Forgets leaders and states: a shard that is formed anew starts from its first term again.
@@ -282,7 +276,7 @@ impl Checkers {
             held.delayed_bytes + held.routed_bytes + held.gathered_bytes + held.proposed_bytes;
         let is_bounded = asked <= self.asked_bytes_max
             && held.log_bytes <= LOG_BYTES_MAX
-            && held.unwritten_bytes <= self.unwritten_bytes_max
+            && held.unwritten_bytes <= UNWRITTEN_BYTES_MAX
             && held.rounds <= ROUNDS_MAX;
         if !is_bounded {
             self.violation(format!("{at} holds too much: {held:?}"));

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 
 use shards::command::{Command, Expiry, Operation, SetCondition};
 use shards::contract::{Durability, Role, STUB_BYTES_MIN, WINDOW_BYTES_MIN};
-use shards::ids::NodeId;
+use shards::ids::{NodeId, ShardId};
 use shards::reply::{Status, Token};
 use shards::request::RequestBatch;
 
 use crate::options::{Disks, MILLI, Options, SECOND};
-use crate::scenarios::{SHARD, Stage, at, quiet};
+use crate::scenarios::{Stage, at, quiet};
 use crate::workload::OUTSIDERS;
 use crate::world::{Loss, Mail};
 
@@ -23,7 +23,7 @@ const LINK_MEBIBYTES: u64 = 64;
 
 /// How clients write.
 #[derive(Clone, Copy, Debug)]
-enum Load {
+pub enum Load {
     /// So many, each one value after the other.
     Writers(usize),
     /// So many mebibytes per second, whatever becomes of them.
@@ -32,10 +32,11 @@ enum Load {
 
 /// What came of it.
 #[derive(Debug, Default)]
-struct Outcome {
+pub struct Outcome {
     /// How long each write took that was acknowledged.
     latencies: Vec<u64>,
-    errors: u64,
+    /// Writes that failed.
+    pub errors: u64,
     snapshots: u64,
     /// The longest log that any node had.
     log_bytes: u64,
@@ -51,8 +52,10 @@ impl Outcome {
     }
 }
 
-struct Play {
-    stage: Stage,
+/// A cluster, and clients who write long values.
+pub struct Play {
+    /// The cluster.
+    pub stage: Stage,
     /// The node that clients write to.
     door: u16,
     keys: u32,
@@ -66,19 +69,24 @@ impl Play {
         Self::with(Options { durability, ..quiet() }, mebibytes)
     }
 
-    fn with(options: Options, mebibytes: u64) -> Self {
+    /// The same with other options.
+    pub fn with(options: Options, mebibytes: u64) -> Self {
+        Self::scrubbed(options, mebibytes, 0)
+    }
+
+    /// The same where stores are looked at for damage.
+    pub fn scrubbed(options: Options, mebibytes: u64, scrub_bytes_per_second: u64) -> Self {
         let options = Options {
             shard_bytes_max: 1 << 30,
             stub_bytes_min: STUB_BYTES_MIN,
             parked_bytes_max: 64 << 20,
             window_bytes_min: WINDOW_BYTES_MIN,
-            scrub_bytes_per_second: 0,
+            scrub_bytes_per_second,
             disk: Disks { segment_bytes: 16 << 20, ..options.disk },
             ..options
         };
         let mut stage = Stage::settled(options).expect("node 1 leads");
         stage.world.checkers.asked_bytes_max = usize::MAX;
-        stage.world.checkers.unwritten_bytes_max = 64 << 20;
         stage.world.network.bytes_per_second = Some(LINK_MEBIBYTES * MEBIBYTE);
         let keys = (mebibytes * VALUES_PER_MEBIBYTE) as u32;
         let mut play = Play { stage, door: 1, keys, sequence: 0, sent_at: BTreeMap::new() };
@@ -99,13 +107,14 @@ impl Play {
     }
 
     /// Whether node 3 votes, and lacks less than a mebibyte.
-    fn has_caught_up(&self) -> bool {
+    pub fn has_caught_up(&self) -> bool {
         let applied = |node| self.stage.status(node).map_or(0, |status| status.applied.0);
         self.stage.role(3) == Some(Role::Follower)
             && applied(self.door) <= applied(3) + VALUES_PER_MEBIBYTE
     }
 
-    fn write(&mut self, load: Load, lasts: u64) -> Outcome {
+    /// Lets clients write for so long.
+    pub fn write(&mut self, load: Load, lasts: u64) -> Outcome {
         let (began, first) = (self.stage.world.now, self.sequence);
         let snapshots = self.stage.world.checkers.restores;
         let mut outcome = Outcome::default();
@@ -142,7 +151,9 @@ impl Play {
         let command = Command { key: &(self.sequence % self.keys).to_le_bytes(), operation };
         let token = Token { connection: OUTSIDERS, sequence: self.sequence, part: 0 };
         let mut batch = RequestBatch::default();
-        batch.push(SHARD, token, false, &command);
+        let shard =
+            ShardId((self.sequence % u32::from(self.stage.world.placement.shards())) as u16);
+        batch.push(shard, token, false, &command);
         self.sent_at.insert(self.sequence, self.stage.world.now);
         self.stage.world.mail(at(self.door), None, Mail::Requests(batch));
     }

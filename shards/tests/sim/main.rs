@@ -18,6 +18,7 @@ mod damage;
 mod defects;
 mod disk;
 mod faults;
+mod installation;
 mod laggards;
 mod network;
 mod options;

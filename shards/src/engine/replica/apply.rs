@@ -11,18 +11,17 @@
 
 use raft::eraftpb::{ConfChange, Entry, EntryType};
 
-use super::{Backlog, Proposed, Replica};
+use super::{Proposed, Replica};
 use crate::command::Command;
-use crate::contract::{Event, Now};
+use crate::contract::Now;
 use crate::defect::{self, Defect};
-use crate::engine::journal::Journal;
 use crate::engine::reads::ReadBatch;
 use crate::engine::{Courier, Parcel};
 use crate::entry::EntryReader;
 use crate::ids::{Index, Millis, Term, Version};
 use crate::raft_log::EntryRef;
 use crate::reply::Status;
-use crate::store::{Ahead, Answer, Lookup, Opening, ReadOutcome, ShardClock, prefetch_bytes};
+use crate::store::{Ahead, Answer, Lookup, Opening, ReadOutcome, prefetch_bytes};
 use crate::upkeep;
 
 /// An entry has left the processor's caches by the time that it is committed. Behind so many bytes
@@ -34,48 +33,6 @@ const FEW_COMMANDS_BYTES_MAX: usize = 512;
 const WARMED_BYTES_MAX: usize = 2_816;
 
 impl Replica {
-    pub(super) fn restore(
-        &mut self,
-        now: Now,
-        (index, term): (Index, Term),
-        conf_state: raft::eraftpb::ConfState,
-        journal: &mut Journal,
-        courier: &mut Courier<'_>,
-    ) {
-        let Some(staged) = self.staged.take().filter(|staged| staged.index == index) else {
-            // raft-rs accepts a snapshot only from `receive_snapshot`, which has staged it.
-            self.stop("raft-rs accepted a snapshot that had not arrived".into(), courier);
-            return;
-        };
-        self.log.restore(index, term, conf_state);
-        self.store.replace_with(*staged.store);
-        // The snapshot stands for what was not applied yet, too.
-        self.backlog = Backlog::behind(index);
-        self.clock = ShardClock::resume(self.store.stamp(), now);
-        self.formation = Some(staged.formation);
-        self.applied = (index, term);
-        // raft-rs counts a snapshot as applied only when it is told so, and takes the word for it
-        // only when the snapshot is durable. A campaign before that would look for entries that
-        // the snapshot stands for, and panic. What it says to others waits for the disk anyway.
-        self.raw.raft.raft_log.applied = index.0;
-        if let Some(head) = self.checkpoint_head()
-            && let Some(writer) = journal.writer()
-        {
-            writer.replace(self.shard, &head, &staged.bytes);
-            journal.checkpoints.retain(|checkpoint| checkpoint.shard != self.shard);
-        }
-        while let Some(proposed) = self.take_proposed_up_to(index) {
-            self.fail_proposed(&proposed, Status::CoveredBySnapshot, Status::ReadTimeout, courier);
-            while let Some(batch) = self.reads.take_barred(proposed.index, proposed.term) {
-                self.fail_batch(&batch, Status::ReadTimeout, courier);
-            }
-        }
-        courier.event(Event::SnapshotRestored(self.shard, index));
-        self.end_quarantine(now.monotonic, courier);
-        self.note_applied(courier);
-        self.note_membership(courier);
-    }
-
     /// Whether something is committed that is to be applied now.
     pub fn has_to_apply(&self) -> bool {
         let is_awaited = || {

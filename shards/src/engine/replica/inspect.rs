@@ -17,6 +17,18 @@ const MEMBERS_MAX: u64 = 16;
 /// Bytes of the longest opening.
 const OPENING_BYTES_MAX: usize = 16 + 8 * MEMBERS_MAX as usize;
 
+/// What a store is read for. Who has begun a snapshot that was given up since may come for more of
+/// it, and must not get pieces of the next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SnapshotUse {
+    /// For another replica.
+    Transfer,
+    /// For the log, which goes on behind it.
+    Checkpoint,
+    /// For the log, in place of [all that it has](super::installing).
+    Installation,
+}
+
 impl Replica {
     /// What a checkpoint at the applied index says beside the store; `None` for a replica that was
     /// not taken in.
@@ -41,7 +53,7 @@ impl Replica {
         for member in &formation.members {
             opening.extend_from_slice(&member.0.to_le_bytes());
         }
-        self.store.begin_snapshot().then_some(opening)
+        self.begin_snapshot(SnapshotUse::Transfer).then_some(opening)
     }
 
     /// Begins a snapshot at the applied index for the log; returns what goes with it. `None` while
@@ -50,17 +62,41 @@ impl Replica {
     pub fn begin_checkpoint(&mut self) -> Option<CheckpointHead> {
         let is_damaged = self.is_quarantined();
         let head = self.checkpoint_head().filter(|_| !is_damaged || self.withholds())?;
-        self.store.begin_snapshot().then_some(CheckpointHead { is_damaged, ..head })
+        self.begin_snapshot(SnapshotUse::Checkpoint)
+            .then_some(CheckpointHead { is_damaged, ..head })
     }
 
-    /// Appends the next piece of the snapshot under way.
-    pub fn snapshot_chunk(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> SnapshotProgress {
-        self.store.snapshot_chunk(out, bytes_max)
+    /// Begins a snapshot, and says so, unless one is under way.
+    pub(super) fn begin_snapshot(&mut self, purpose: SnapshotUse) -> bool {
+        let has_begun = self.store.begin_snapshot();
+        if has_begun {
+            self.snapshot_use = Some(purpose);
+        }
+        has_begun
     }
 
-    /// Gives up the snapshot under way.
-    pub fn abandon_snapshot(&mut self) {
-        self.store.abandon_snapshot();
+    /// Appends the next piece of the snapshot that is under way for this purpose.
+    pub fn snapshot_chunk(
+        &mut self,
+        purpose: SnapshotUse,
+        out: &mut Vec<u8>,
+        bytes_max: usize,
+    ) -> SnapshotProgress {
+        if self.snapshot_use != Some(purpose) {
+            return SnapshotProgress::Abandoned;
+        }
+        let progress = self.store.snapshot_chunk(out, bytes_max);
+        if progress != SnapshotProgress::More {
+            self.snapshot_use = None;
+        }
+        progress
+    }
+
+    /// Gives up the snapshot that is under way for this purpose, if one is.
+    pub fn abandon_snapshot(&mut self, purpose: SnapshotUse) {
+        if self.snapshot_use.take_if(|known| *known == purpose).is_some() {
+            self.store.abandon_snapshot();
+        }
     }
 
     /// Whether a snapshot is under way.

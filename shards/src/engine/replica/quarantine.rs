@@ -35,7 +35,7 @@ use raft::ProgressState;
 use raft::eraftpb::{ConfChangeType, Message, MessageType};
 
 use super::office::HEARTBEAT_TICKS;
-use super::{Courier, Replica};
+use super::{Courier, Replica, SnapshotUse};
 use crate::command::{Operation, SetCondition};
 use crate::contract::{Event, Finding, Health, Lane};
 use crate::engine::frames::{Standing, Wish};
@@ -79,7 +79,8 @@ impl Replica {
         courier.event(Event::Quarantined(self.shard, finding));
         self.abandon_follower_reads(courier);
         // Whoever receives it would find at its end that it does not add up.
-        self.store.abandon_snapshot();
+        self.abandon_snapshot(SnapshotUse::Transfer);
+        self.abandon_snapshot(SnapshotUse::Checkpoint);
         true
     }
 
@@ -106,6 +107,11 @@ impl Replica {
     /// Whether its word is worth nothing any more.
     pub(super) fn has_forgotten(&self) -> bool {
         matches!(self.quarantine.found, Some((Finding::Forgotten { .. }, _)))
+    }
+
+    /// Whether its store is known not to agree with its own digest.
+    pub fn has_damaged_store(&self) -> bool {
+        matches!(self.quarantine.found, Some((Finding::Damage, _)))
     }
 
     /// Damages the store.

@@ -11,6 +11,7 @@
 //!   with and before them is durable, and keep their order.
 //! - raft-rs is told that something is persisted in the order in which it was recorded.
 //! - An entry is applied when it is durable here, and a commit index that covers it is recorded.
+//! - Nothing is recorded or said while the store is [installed](super::installing).
 //! - `RawNode::ready` and `has_ready` are never called: they do not know what was taken here.
 //!
 //! This is the hot path of every entry on every replica. What must not be added: an allocation, a
@@ -56,12 +57,16 @@ impl Replica {
     pub fn has_ready(&self) -> bool {
         let raft = &self.raw.raft;
         let log = &raft.raft_log;
+        if self.is_installing() {
+            return log.unstable.snapshot.is_some();
+        }
         !raft.msgs.is_empty()
             || !log.unstable.entries.is_empty()
             || raft.hard_state() != self.recorded
             || log.committed.min(log.persisted) > self.backlog.last().0
             || !raft.read_states.is_empty()
             || log.unstable.snapshot.is_some()
+            || self.restored.is_some()
     }
 
     /// Proposes an entry. A short one that is alone in its pass is left for
@@ -96,7 +101,11 @@ impl Replica {
                 self.send_proposal(courier);
             }
         }
-        let snapshot = self.record_snapshot(now, journal, courier);
+        self.take_snapshot(now, journal, courier);
+        if self.is_installing() {
+            return;
+        }
+        let snapshot = self.restored.take();
         let last_entry = self.record_entries(journal, courier);
         let has_promised = self.record_hard_state(journal);
         let must_persist = snapshot.is_some() || last_entry.is_some() || has_promised;
@@ -141,6 +150,7 @@ impl Replica {
     fn tell_persisted(&mut self, snapshot: Option<Index>, last_entry: Option<(Index, Term)>) {
         if let Some(index) = snapshot {
             self.raw.raft.on_persist_snap(index.0);
+            self.is_provisional = false;
         }
         if let Some((index, term)) = last_entry {
             self.raw.raft.on_persist_entries(index.0, term.0);
@@ -192,21 +202,6 @@ impl Replica {
             courier.put(self.shard, (to, Lane::Turn), &message);
         }
         raft.raft_log.unstable.entries = message.entries;
-    }
-
-    /// Restores the snapshot that raft-rs has accepted, if it has one. Returns its index.
-    fn record_snapshot(
-        &mut self,
-        now: Now,
-        journal: &mut Journal,
-        courier: &mut Courier<'_>,
-    ) -> Option<Index> {
-        let metadata = self.raw.raft.snap()?.get_metadata();
-        let (index, term) = (Index(metadata.index), Term(metadata.term));
-        let conf_state = metadata.get_conf_state().clone();
-        self.restore(now, (index, term), conf_state, journal, courier);
-        self.raw.raft.raft_log.stable_snap(index.0);
-        Some(index)
     }
 
     /// Moves new entries from raft-rs to the log. Returns where the last one stands.

@@ -7,7 +7,7 @@ use crate::contract::Now;
 use crate::engine::Courier;
 use crate::entry::EntryReader;
 use crate::ids::{Index, NodeId, ReplicaId, Term, Version};
-use crate::store::{Answer, ShardClock, SnapshotProgress, Store, StoreSettings};
+use crate::store::{Answer, ShardClock, Store, StoreSettings};
 use crate::upkeep;
 
 impl Replica {
@@ -73,17 +73,5 @@ impl Replica {
         })?;
         let empty = Box::new(Store::new(settings));
         Ok(Some((std::mem::replace(&mut self.store, empty), self.clock)))
-    }
-
-    /// The bytes of a snapshot of the store, as a whole.
-    pub fn whole_snapshot(&mut self) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        if self.store.is_snapshotting() {
-            self.store.abandon_snapshot();
-        }
-        if self.store.begin_snapshot() {
-            while self.store.snapshot_chunk(&mut bytes, usize::MAX) == SnapshotProgress::More {}
-        }
-        bytes
     }
 }

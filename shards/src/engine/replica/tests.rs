@@ -4,9 +4,10 @@ use bytes::Bytes;
 use raft::StateRole;
 use raft::eraftpb::{Entry, Message, MessageType};
 
-use super::{GATHERED_BYTES_MAX, Replica};
+use super::{GATHERED_BYTES_MAX, Replica, SnapshotUse};
 use crate::command::{Command, Operation};
 use crate::contract::{CoreConfig, Durability, Now};
+use crate::engine::journal::{Journal, Waiting};
 use crate::engine::outbox::Outbox;
 use crate::engine::transfers::Transfers;
 use crate::engine::work::Work;
@@ -16,7 +17,9 @@ use crate::ids::{
     Address, CoreIndex, Formation, Millis, Nanos, NodeId, ReplicaId, ShardId, Version,
 };
 use crate::reply::{Replies, Status, Token};
+use crate::store::SnapshotProgress;
 use crate::transaction::{CLAIM, RELEASE, without_effect};
+use crate::wal::Recovered;
 use crate::wal::tests::config;
 
 fn id(node: u16) -> ReplicaId {
@@ -48,6 +51,42 @@ fn hear(replica: &mut Replica, message: Message) -> bool {
     replica.receive(NodeId(2), message, Bytes::new())
 }
 
+/// Does something whose messages and answers go nowhere.
+fn with_courier(work: impl FnOnce(&mut Courier<'_>)) {
+    let own = Address { node: NodeId(1), core: CoreIndex(0) };
+    work(&mut Courier {
+        outbox: &mut Outbox::new(own, 1, config().placement, 1 << 20),
+        replies: &mut Replies::default(),
+        watched: &mut Vec::new(),
+        events: &mut Vec::new(),
+        returned: &mut Vec::new(),
+        transfers: &mut Transfers::new(1),
+        refusals: &mut Default::default(),
+        counts: &mut Default::default(),
+        care: &mut Default::default(),
+        work: &mut Work::new(3),
+    });
+}
+
+#[test]
+fn the_only_voter_takes_office_again_when_what_it_has_proposed_is_durable() {
+    let formation = Formation { epoch: 1, members: vec![id(1)] };
+    let mut replica = Replica::found(&config(), now(), ShardId(0), id(1), formation);
+    let mut journal = Journal::new(&config(), &Recovered::default());
+    with_courier(|courier| {
+        replica.tick(now(), &[], courier);
+        replica.end_turn(now(), &mut journal, courier);
+        assert!(replica.leads());
+        replica.raw.raft.become_follower(9, 0);
+        (0..100).for_each(|_| replica.tick(now(), &[], courier));
+        assert!(!replica.leads());
+        let Some(Waiting::Ready(written)) = journal.next_ripe() else { panic!("nothing waits") };
+        replica.persisted(written, courier);
+        replica.tick(now(), &[], courier);
+        assert!(replica.leads());
+    });
+}
+
 #[test]
 fn nothing_is_kept_of_entries_that_raft_does_not_look_at() {
     for msg_type in [
@@ -67,6 +106,19 @@ fn nothing_is_kept_of_entries_that_raft_does_not_look_at() {
     assert_eq!(replica.log().aside_bytes(), 0, "of a leader that was");
     hear(&mut replica, message(MessageType::MsgAppend, 3));
     assert_eq!(replica.log().aside_bytes(), 100, "of the leader");
+}
+
+#[test]
+fn a_transfer_that_was_given_up_neither_reads_nor_ends_the_snapshot_for_the_log() {
+    let mut replica = member();
+    assert!(replica.begin_transfer().is_some());
+    replica.install(&mut Journal::new(&config(), &Recovered::default()));
+    let mut bytes = Vec::new();
+    let progress = replica.snapshot_chunk(SnapshotUse::Transfer, &mut bytes, 10);
+    assert_eq!((progress, bytes.len()), (SnapshotProgress::Abandoned, 0));
+    replica.abandon_snapshot(SnapshotUse::Transfer);
+    let progress = replica.snapshot_chunk(SnapshotUse::Installation, &mut bytes, 1 << 20);
+    assert_eq!(progress, SnapshotProgress::Done);
 }
 
 #[test]
@@ -149,20 +201,7 @@ fn a_read_waits_for_its_own_write_when_that_of_another_client_has_expired() {
     replica.propose_gathered(now());
     submit(&mut replica, 2, &write, 5);
     submit(&mut replica, 1, &read, 1_000);
-    let own = Address { node: NodeId(1), core: CoreIndex(0) };
-    let mut courier = Courier {
-        outbox: &mut Outbox::new(own, 1, config().placement, 1 << 20),
-        replies: &mut Replies::default(),
-        watched: &mut Vec::new(),
-        events: &mut Vec::new(),
-        returned: &mut Vec::new(),
-        transfers: &mut Transfers::new(1),
-        refusals: &mut Default::default(),
-        counts: &mut Default::default(),
-        care: &mut Default::default(),
-        work: &mut Work::new(3),
-    };
-    replica.expire_gathered(Nanos(10), &mut courier);
+    with_courier(|courier| replica.expire_gathered(Nanos(10), courier));
     replica.reads.confirm_all(replica.applied.0);
     let written = replica.proposed.back().expect("its write").index;
     assert!(replica.reads.next_runnable(replica.applied.0).is_none(), "not applied yet");

@@ -1,0 +1,218 @@
+//! A store that has come as a whole is on its way into the log, and something happens meanwhile.
+//!
+//! One shard, which node 1 leads; node 3 is the one that installs. Its store takes a dozen writes.
+
+use shards::contract::{AdminCommand, Durability, Role};
+use shards::ids::{Index, NodeId, ShardId};
+
+use crate::laggards::{Load, Play};
+use crate::options::{Disks, MILLI, Options, SECOND};
+use crate::scenarios::{SHARD, Stage, at, quiet};
+use crate::world::{Loss, Mail};
+
+const STORE_MEBIBYTES: u64 = 12;
+
+fn filled() -> Play {
+    let disk = Disks { write_max: 4 * MILLI, ..quiet().disk };
+    Play::with(Options { durability: Durability::Fsync, disk, ..quiet() }, STORE_MEBIBYTES)
+}
+
+/// Node 3 has been away, and has just taken a snapshot. Returns what it had applied before.
+fn installing(loss: Loss) -> (Play, Index) {
+    let mut play = filled();
+    let before = applied(&play.stage, 3);
+    play.stage.world.crash(NodeId(3), loss);
+    play.write(Load::Rate(4), 2 * SECOND);
+    play.write(Load::Rate(0), 100 * MILLI);
+    play.stage.world.boot(NodeId(3));
+    wait_until(&mut play, |stage| stage.world.checkers.restores == 1);
+    (play, before)
+}
+
+fn wait_until(play: &mut Play, is_so: impl Fn(&Stage) -> bool) {
+    let outcome = play.stage.pass_until(10 * SECOND, is_so);
+    assert_eq!(outcome, Ok(true), "{:#?}", [1, 3].map(|node| play.stage.status(node)));
+}
+
+fn applied(stage: &Stage, node: u16) -> Index {
+    stage.status(node).map_or(Index(0), |status| status.applied)
+}
+
+fn stall_disk(play: &mut Play, lasts: u64) {
+    let until = play.stage.world.now + lasts;
+    play.stage.world.seat_mut(at(3)).expect("it runs").disk_stalled_until = until;
+}
+
+/// How much of the log node 3 has, by what it has told node 1.
+fn acknowledged(stage: &Stage) -> Index {
+    let members = stage.status(1).map(|status| status.replicas).unwrap_or_default();
+    members.iter().find(|member| member.node == NodeId(3)).map_or(Index(0), |third| third.matched)
+}
+
+/// Node 3 starts again from its disk, and hears nobody.
+fn restart_apart(play: &mut Play) {
+    play.stage.world.crash(NodeId(3), Loss::Memory);
+    play.stage.block(&[1, 2], &[3]);
+    play.stage.world.boot(NodeId(3));
+    wait_until(play, |stage| stage.status(3).is_some());
+}
+
+fn becomes_whole(play: &mut Play) {
+    play.stage.world.heal();
+    wait_until(play, |stage| stage.leads(1) && stage.role(3) == Some(Role::Follower));
+    assert_eq!(play.write(Load::Rate(1), SECOND).errors, 0);
+    assert!(play.has_caught_up());
+}
+
+#[test]
+fn a_crash_amid_an_installation_leaves_the_former_state_or_the_new_one_and_all_that_was_promised() {
+    for loss in [Loss::Memory, Loss::Everything] {
+        let (mut former, mut new) = (0, 0);
+        for delay_ms in (0..60).step_by(6) {
+            println!("{loss:?} is lost, and the crash comes after {delay_ms} ms");
+            let (mut play, before) = installing(loss);
+            let snapshot = applied(&play.stage, 3);
+            play.stage.pass(delay_ms * MILLI).expect("no violation");
+            let promised = acknowledged(&play.stage);
+            restart_apart(&mut play);
+            let found = applied(&play.stage, 3);
+            if found >= snapshot {
+                new += 1;
+            } else {
+                former += 1;
+                assert!(promised < snapshot, "it had said that it has {promised}");
+                assert_eq!(found, if loss == Loss::Memory { before } else { Index(0) });
+            }
+            becomes_whole(&mut play);
+        }
+        assert!(former > 1 && new > 1, "{former} came back as before, and {new} did not");
+    }
+}
+
+#[test]
+fn entries_that_come_amid_an_installation_leave_the_former_log_as_it_is() {
+    let (mut play, before) = installing(Loss::Memory);
+    let snapshot = applied(&play.stage, 3);
+    stall_disk(&mut play, SECOND);
+    // A new leader sends its first entry to everybody, and that goes on from the snapshot.
+    play.stage.transfer(1, 2);
+    play.stage.pass(SECOND + 10 * MILLI).expect("no violation");
+    let known = play.stage.status(3).and_then(|status| status.leader.leader);
+    assert_eq!((known, applied(&play.stage, 3)), (Some(NodeId(2)), snapshot));
+    restart_apart(&mut play);
+    assert_eq!(applied(&play.stage, 3), before);
+    becomes_whole(&mut play);
+}
+
+#[test]
+fn a_newcomer_whose_link_breaks_when_it_has_everything_gets_its_vote_in_a_quiet_shard() {
+    let (mut play, _) = installing(Loss::Everything);
+    wait_until(&mut play, |stage| acknowledged(stage) == applied(stage, 1));
+    assert_eq!(play.stage.role(3), Some(Role::Learner));
+    play.stage.world.cut((at(1), at(3)), true, 0);
+    wait_until(&mut play, |stage| stage.role(3) == Some(Role::Follower));
+}
+
+#[test]
+fn a_node_that_needs_snapshots_of_all_shards_does_not_hold_them_all_twice() {
+    const SHARDS: u16 = 8;
+    let options = Options { durability: Durability::Fsync, shards: SHARDS, ..quiet() };
+    let mut play = Play::with(options, u64::from(SHARDS) * STORE_MEBIBYTES);
+    play.stage.world.crash(NodeId(3), Loss::Memory);
+    play.write(Load::Rate(16), 4 * SECOND);
+    play.write(Load::Rate(0), 100 * MILLI);
+    play.stage.world.network.bytes_per_second = None;
+    play.stage.world.boot(NodeId(3));
+    for restores in 1..=u64::from(SHARDS) {
+        wait_until(&mut play, |stage| stage.world.checkers.restores >= restores);
+        let core = &play.stage.world.seat(at(3)).expect("it runs").core;
+        let stores = (0..SHARDS).filter_map(|shard| core.store(ShardId(shard)));
+        let twice = stores.filter(|store| store.has_memory_to_free()).count();
+        assert!(twice + core.held().transfers <= 2, "{twice} with snapshot {restores}");
+    }
+}
+
+/// Node 3 has found that its store is damaged, amid what `begin` has started.
+#[cfg(feature = "defects")]
+fn damaged(begin: impl FnOnce(&mut Play)) -> Play {
+    let options = Options { durability: Durability::Fsync, scrub_pass_min: 0, ..quiet() };
+    let mut play = Play::scrubbed(options, STORE_MEBIBYTES, 64 << 20);
+    begin(&mut play);
+    play.stage.world.flip(at(3), SHARD, 10 << 20);
+    wait_until(&mut play, |stage| stage.world.checkers.quarantined == 1);
+    play
+}
+
+#[cfg(feature = "defects")]
+#[test]
+fn damage_amid_an_installation_leaves_a_log_that_can_be_read() {
+    let mut play = damaged(|play| {
+        play.stage.world.crash(NodeId(3), Loss::Everything);
+        play.stage.world.boot(NodeId(3));
+        wait_until(play, |stage| stage.world.checkers.restores == 1);
+        stall_disk(play, SECOND);
+    });
+    play.stage.block(&[3], &[1, 2]);
+    play.stage.pass(2 * SECOND).expect("no violation");
+    restart_apart(&mut play);
+    assert!(applied(&play.stage, 3) > Index(0));
+    becomes_whole(&mut play);
+}
+
+#[cfg(feature = "defects")]
+#[test]
+fn a_recovery_from_a_damaged_store_leaves_a_log_that_can_be_read() {
+    let mut play = damaged(lose_the_others);
+    recover(&mut play);
+    play.stage.pass(SECOND).expect("no violation");
+    restart_apart(&mut play);
+    assert_eq!(play.stage.status(3).map(|status| status.keys), Some(16 * STORE_MEBIBYTES));
+}
+
+fn epoch(stage: &Stage, node: u16) -> Option<u64> {
+    stage.world.seat(at(node)).and_then(|seat| seat.core.epoch(SHARD))
+}
+
+fn lose_the_others(play: &mut Play) {
+    for node in [1, 2].map(NodeId) {
+        play.stage.world.crash(node, Loss::Memory);
+    }
+    play.stage.pass(2 * SECOND).expect("no violation");
+}
+
+/// The operator lets the shard go on from node 3.
+fn recover(play: &mut Play) {
+    let before = epoch(&play.stage, 3);
+    play.stage.world.mail(at(3), None, Mail::Admin(AdminCommand::Recover { shard: SHARD }));
+    wait_until(play, |stage| epoch(stage, 3) != before);
+}
+
+#[test]
+fn nobody_hears_of_a_recovery_that_a_crash_would_undo() {
+    let mut play = filled();
+    lose_the_others(&mut play);
+    let before = epoch(&play.stage, 3);
+    stall_disk(&mut play, 5 * SECOND);
+    recover(&mut play);
+    play.stage.world.boot(NodeId(2));
+    play.stage.pass(4 * SECOND).expect("no violation");
+    assert_eq!((play.stage.leads(3), epoch(&play.stage, 2)), (false, before));
+    wait_until(&mut play, |stage| stage.leads(3) && epoch(stage, 2) == epoch(stage, 3));
+}
+
+#[test]
+fn a_crash_amid_an_operators_recovery_loses_no_key() {
+    let (mut former, mut new) = (0, 0);
+    for delay_ms in (0..60).step_by(10) {
+        let mut play = filled();
+        let keys = play.stage.status(3).map(|status| status.keys);
+        let before = epoch(&play.stage, 3);
+        lose_the_others(&mut play);
+        recover(&mut play);
+        play.stage.pass(delay_ms * MILLI).expect("no violation");
+        restart_apart(&mut play);
+        assert_eq!(play.stage.status(3).map(|status| status.keys), keys);
+        *(if epoch(&play.stage, 3) == before { &mut former } else { &mut new }) += 1;
+    }
+    assert!(former > 1 && new > 1, "{former} came back as before, and {new} did not");
+}
