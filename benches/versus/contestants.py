@@ -354,6 +354,7 @@ def contestants(options):
         "coracle-replicas": lambda: coracle(options, read_from="replica"),
         "coracle-shard": lambda: coracle(options, shards=1),
         "coracle-shard-replicas": lambda: coracle(options, shards=1, read_from="replica"),
+        "coracle-shard-stale": lambda: coracle(options, shards=1, read_from="stale"),
         "coracle-fsync": lambda: coracle(options, durability="fsync"),
         "coracle-fsync-any": lambda: coracle(options, "resp", durability="fsync"),
     }
