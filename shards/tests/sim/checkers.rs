@@ -73,8 +73,8 @@ pub struct Checkers {
     pub elections: u64,
     /// Snapshots restored.
     pub restores: u64,
-    /// Times that a leader ceased to wait for a follower.
-    pub left_behind: u64,
+    /// Whom leaders ceased to wait for, each time.
+    pub left_behind: Vec<NodeId>,
     /// Newcomers that became voters.
     pub promotions: u64,
     /// Cores whose log cannot be written any more, and which may stop.
@@ -173,7 +173,7 @@ impl Checkers {
                 self.rebuilding.insert((*shard, at));
             }
             Event::Rebuilt(..) => {}
-            Event::LeftBehind(..) => self.left_behind += 1,
+            Event::LeftBehind(_, node) => self.left_behind.push(*node),
             Event::DigestsDiffer(shard, difference) => {
                 self.differences += 1;
                 if !self.damaged.iter().any(|(damaged, _)| damaged == shard) {

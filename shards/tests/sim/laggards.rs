@@ -195,7 +195,7 @@ fn a_follower_that_has_caught_up_is_waited_for_again() {
     play.slow_down(12);
     let is_left_for_long = (0..100).any(|_| {
         play.write(Load::Rate(24), 200 * MILLI);
-        play.stage.world.checkers.left_behind == 3
+        play.stage.world.checkers.left_behind == [NodeId(3); 3]
     });
     assert!(is_left_for_long);
     play.slow_down(40);

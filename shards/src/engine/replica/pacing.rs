@@ -124,7 +124,8 @@ impl Replica {
         if let Some(deadline) = deadline
             && self.pacing.tick_held(Nanos(deadline.0.saturating_sub(now.0)))
         {
-            let fed = members().filter(|(_, progress)| progress.next_idx > self.log.base().0);
+            let followers = members().filter(|(id, _)| **id != self.me.0);
+            let fed = followers.filter(|(_, progress)| progress.next_idx > self.log.base().0);
             if let Some((&id, _)) = fed.min_by_key(|(id, progress)| (progress.matched, **id)) {
                 courier.event(Event::LeftBehind(self.shard, ReplicaId(id).node()));
             }
