@@ -202,7 +202,7 @@ impl Core {
                 let replica = Replica::found(&self.config, now, shard, home.id, formation);
                 // What a store begins with is in its snapshots alone. A node that starts with other
                 // settings one day must not replay the log with those.
-                self.journal.found(shard, &replica);
+                self.journal.begin_with_founder(shard, &replica);
                 replica
             }
             Verdict::Join => {

@@ -86,7 +86,7 @@ impl Journal {
 
     /// Has the log of a shard begin with the empty store of its founder, at once. What it had of
     /// that shard is gone.
-    pub fn found(&mut self, shard: ShardId, founder: &Replica) {
+    pub fn begin_with_founder(&mut self, shard: ShardId, founder: &Replica) {
         let (Some(writer), Some(head)) = (&mut self.writer, founder.checkpoint_head()) else {
             return;
         };

@@ -11,8 +11,8 @@
 //! has no leader for a while asks around which formation the others belong to, and a leader tells
 //! the nodes that it misses; who hears of a newer formation than its own starts over with nothing.
 //!
-//! Nothing of the new replica is seen outside before its log is durable: until then it does not
-//! campaign, and tells nobody that their formation is over.
+//! Until its log is durable the new replica does not campaign, and tells nobody that their
+//! formation is over. Stale reads may see its store before that.
 
 use raft::eraftpb::{ConfState, HardState};
 

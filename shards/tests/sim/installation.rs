@@ -188,6 +188,31 @@ fn recover(play: &mut Play) {
 }
 
 #[test]
+fn a_recovery_that_is_asked_for_again_while_it_is_written_happens_once() {
+    let mut play = filled();
+    lose_the_others(&mut play);
+    stall_disk(&mut play, SECOND);
+    recover(&mut play);
+    let first = epoch(&play.stage, 3);
+    play.stage.world.mail(at(3), None, Mail::Admin(AdminCommand::Recover { shard: SHARD }));
+    wait_until(&mut play, |stage| stage.leads(3));
+    assert_eq!(epoch(&play.stage, 3), first);
+}
+
+#[test]
+fn a_recovery_that_is_asked_for_amid_an_installation_follows_it() {
+    let (mut play, _) = installing(Loss::Memory);
+    let (before, keys) = (epoch(&play.stage, 3), play.stage.status(3).map(|status| status.keys));
+    stall_disk(&mut play, 4 * SECOND);
+    lose_the_others(&mut play);
+    play.stage.world.mail(at(3), None, Mail::Admin(AdminCommand::Recover { shard: SHARD }));
+    play.stage.pass(SECOND).expect("no violation");
+    assert_eq!(epoch(&play.stage, 3), before);
+    wait_until(&mut play, |stage| stage.leads(3));
+    assert_eq!(play.stage.status(3).map(|status| status.keys), keys);
+}
+
+#[test]
 fn nobody_hears_of_a_recovery_that_a_crash_would_undo() {
     let mut play = filled();
     lose_the_others(&mut play);

@@ -77,7 +77,7 @@ impl Replica {
     }
 
     /// Takes the store of the snapshot that raft-rs has accepted, if it has one.
-    pub(super) fn take_snapshot(
+    pub(super) fn restore_accepted(
         &mut self,
         now: Now,
         journal: &mut Journal,

@@ -101,7 +101,7 @@ impl Replica {
                 self.send_proposal(courier);
             }
         }
-        self.take_snapshot(now, journal, courier);
+        self.restore_accepted(now, journal, courier);
         if self.is_installing() {
             return;
         }
