@@ -169,6 +169,30 @@ fn a_recovery_from_a_damaged_store_leaves_a_log_that_can_be_read() {
     assert_eq!(play.stage.status(3).map(|status| status.keys), Some(16 * STORE_MEBIBYTES));
 }
 
+#[cfg(feature = "defects")]
+#[test]
+fn a_store_stays_damaged_when_its_log_turns_out_to_have_lost_its_end() {
+    let mut play = damaged(|play| {
+        let before = acknowledged(&play.stage);
+        play.stage.ask_anew(1, crate::scenarios::set("forgotten", None));
+        wait_until(play, |stage| acknowledged(stage) > before);
+        play.stage.world.crash(NodeId(3), Loss::Memory);
+        let disk = &mut play.stage.world.process_mut(NodeId(3)).disk;
+        disk.log(at(3).core).expect("a log").forget_last();
+        play.stage.block(&[1, 2], &[3]);
+        play.stage.block(&[3], &[1, 2]);
+        play.stage.world.boot(NodeId(3));
+        wait_until(play, |stage| stage.status(3).is_some());
+    });
+    play.stage.world.heal();
+    wait_until(&mut play, |stage| stage.world.checkers.quarantined == 2);
+    lose_the_others(&mut play);
+    recover(&mut play);
+    play.stage.pass(SECOND).expect("no violation");
+    restart_apart(&mut play);
+    assert_eq!(play.stage.status(3).map(|status| status.keys), Some(16 * STORE_MEBIBYTES));
+}
+
 fn epoch(stage: &Stage, node: u16) -> Option<u64> {
     stage.world.seat(at(node)).and_then(|seat| seat.core.epoch(SHARD))
 }

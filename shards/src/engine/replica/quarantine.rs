@@ -62,6 +62,8 @@ struct Asked {
 pub(super) struct Quarantine {
     /// What was found here, and when.
     found: Option<(Finding, Nanos)>,
+    /// Whether [`Finding::Damage`] is among all that was found: a worse finding mends no store.
+    has_damaged_store: bool,
     /// At most one question per node of the shard.
     asked: Vec<Asked>,
 }
@@ -75,6 +77,7 @@ impl Replica {
         }
         let found_at = self.quarantined_at().unwrap_or(now);
         self.quarantine.found = Some((finding, found_at));
+        self.quarantine.has_damaged_store |= finding == Finding::Damage;
         courier.care.quarantined += 1;
         courier.event(Event::Quarantined(self.shard, finding));
         self.abandon_follower_reads(courier);
@@ -87,6 +90,7 @@ impl Replica {
     /// Stays out of service after a restart, if its store was damaged before.
     pub(super) fn resume_quarantine(&mut self, now: Nanos, is_damaged: bool) {
         self.quarantine.found = is_damaged.then_some((Finding::Damage, now));
+        self.quarantine.has_damaged_store = is_damaged;
     }
 
     /// What a heartbeat shows to be missing here. Its sender counts on all of this replica's log up
@@ -111,7 +115,7 @@ impl Replica {
 
     /// Whether its store is known not to agree with its own digest.
     pub fn has_damaged_store(&self) -> bool {
-        matches!(self.quarantine.found, Some((Finding::Damage, _)))
+        self.quarantine.has_damaged_store
     }
 
     /// Damages the store.
@@ -145,6 +149,7 @@ impl Replica {
 
     /// A snapshot has replaced the store.
     pub(super) fn end_quarantine(&mut self, now: Nanos, courier: &mut Courier<'_>) {
+        self.quarantine.has_damaged_store = false;
         if let Some((_, found_at)) = self.quarantine.found.take() {
             courier.care.rebuilt += 1;
             courier.event(Event::Rebuilt(self.shard, Nanos(now.0.saturating_sub(found_at.0))));
