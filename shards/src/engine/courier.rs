@@ -43,7 +43,7 @@ pub(super) struct Courier<'a> {
 /// The last batch of each origin core and shard that was refused, or given back after it had been
 /// taken. One entry per shard and core of the cluster at most. It stays when the link to the origin
 /// is lost, since the origin's link to here may live on, with later batches on it. A new life of
-/// the origin counts batches from elsewhere, and may see one refused for nothing.
+/// the origin counts batches from elsewhere, and may see its first ones refused for nothing.
 pub(super) type Refusals = std::collections::BTreeMap<(ShardId, Address), u64>;
 
 impl Courier<'_> {

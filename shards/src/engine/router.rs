@@ -10,7 +10,8 @@
 //! - requests of one shard are under way to one destination at a time; newer ones wait;
 //! - what comes back goes to its old place in the queue, by the number it got when it came in;
 //! - a batch names the oldest one under way, and a receiver that refused that one or a later one
-//!   refuses this one too: it may have taken office in between;
+//!   refuses this one too: it may have taken office in between. So after a refusal nothing is sent
+//!   until all batches have ended, or each would be refused for the one before;
 //! - a long request takes the lane for bulk once what was sent before it has arrived, and what
 //!   follows it does the same until it has arrived itself;
 //! - a read whose answer was lost is not tried again when a later write of its connection may have
@@ -153,6 +154,8 @@ struct Route {
     /// Batches under way in ascending order, and to whom.
     under_way: BTreeSet<u64>,
     target: Option<Address>,
+    /// Whether one was refused since none was under way.
+    is_refused: bool,
     /// Ticks for which requests have been parked because that one was replaced and is silent.
     replaced_ticks: u32,
     /// The batch that this turn is filling.
@@ -356,7 +359,7 @@ impl Router {
             Some((Lane::Turn, _)) if wanted == Lane::Bulk => return None,
             Some((lane, _)) => lane,
         };
-        let is_free = route.under_way.is_empty() || route.target == Some(to);
+        let is_free = route.under_way.is_empty() || route.target == Some(to) && !route.is_refused;
         (to != self.own && outbox.reaches(to) && is_free).then_some((to, lane))
     }
 
@@ -496,6 +499,7 @@ impl Router {
         let token = (status != Status::NotLeader).then_some(sent.token);
         sent.answered = token.is_some();
         sent.returned = token.is_none();
+        route.is_refused |= sent.returned;
         batch.unanswered -= 1;
         if batch.unanswered == 0 {
             self.close(id);
@@ -508,6 +512,7 @@ impl Router {
         let Some(mut batch) = self.batches.remove(&id) else { return };
         let route = &mut self.routes[usize::from(batch.shard.0)];
         route.under_way.remove(&id);
+        route.is_refused &= !route.under_way.is_empty();
         route.early.note(id, &batch.items, route.under_way.first().copied());
         if route.filling == Some(id) {
             route.filling = None;

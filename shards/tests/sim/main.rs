@@ -18,6 +18,7 @@ mod damage;
 mod defects;
 mod disk;
 mod faults;
+mod forwarding;
 mod installation;
 mod laggards;
 mod network;
