@@ -53,6 +53,8 @@ pub enum Defect {
     SkippedSync,
     /// A replica that comes back with its log answers candidates at once.
     VoteRightAfterRestart,
+    /// A follower takes the term of a late answer, and votes as if it had heard of no leader.
+    VoteAfterLateAnswer,
     /// Frames of the log are believed without their checksum.
     IgnoredChecksum,
     /// A store restored from a snapshot hashes keys with another secret than the other replicas.

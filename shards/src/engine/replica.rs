@@ -499,6 +499,9 @@ impl Replica {
         if let Some(rank) = self.rank_of(message.from) {
             self.silent_ticks[rank] = 0;
         }
+        if self.would_forget_leader(&message) && !defect::is(Defect::VoteAfterLateAnswer) {
+            return true;
+        }
         let is_vote = matches!(
             message.msg_type(),
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
@@ -519,6 +522,23 @@ impl Replica {
         // Errors say that a proposal was dropped or a peer is unknown: nothing waits on them.
         let _ = self.raw.step(message);
         true
+    }
+
+    /// Whether a message is a late answer from a later term to what this follower asked in another
+    /// role. raft-rs would take that term and forget its leader, and with that its promise to elect
+    /// nobody while a [lease](super::lease) may rest on it. The leader learns of the term by itself.
+    fn would_forget_leader(&self, message: &Message) -> bool {
+        let raft = &self.raw.raft;
+        message.term > raft.term
+            && raft.state == StateRole::Follower
+            && raft.leader_id != raft::INVALID_ID
+            && matches!(
+                message.msg_type(),
+                MessageType::MsgRequestVoteResponse
+                    | MessageType::MsgRequestPreVoteResponse
+                    | MessageType::MsgAppendResponse
+                    | MessageType::MsgHeartbeatResponse
+            )
     }
 
     /// Whether raft-rs looks at the entries of a message, and answers it. Of others nothing must be
@@ -746,8 +766,9 @@ impl Replica {
                 }
             } else {
                 self.refuse_questions(courier);
+                self.drop_surplus_messages();
             }
-            let was_paced = self.is_paced();
+            let (was_paced, wanted_stamp) = (self.is_paced(), self.reads.wants_stamp());
             self.ask_leader(courier);
             self.follow_commit();
             let has_ready = self.has_ready();
@@ -760,7 +781,9 @@ impl Replica {
             self.run_follower_reads(courier);
             self.note_office(courier);
             if !has_ready || !self.has_to_go_on() {
-                return self.has_to_apply() || was_paced && self.has_to_propose();
+                // What could not be proposed in this pass waits for whatever has kept it back.
+                let is_news = was_paced || !wanted_stamp && self.reads.wants_stamp();
+                return self.has_to_apply() || is_news && self.has_to_propose();
             }
         }
         true

@@ -12,9 +12,9 @@ use shards::contract::{Durability, ReadMode};
 use shards::defect::{Defect, activate};
 
 use crate::options::{Faults, Keys, MILLI, Options, SECOND};
-use crate::read_order;
 use crate::run::run;
 use crate::scenarios::{self, Scenario};
+use crate::{leases, read_order};
 
 /// A defect that is not caught within this time fails the test. Most take a second.
 const CAUGHT_WITHIN_SECONDS: f64 = 60.0;
@@ -30,10 +30,11 @@ enum Play {
     Seeds(fn(Options) -> Options),
 }
 
-const DEFECTS: [(Defect, Play); 33] = [
+const DEFECTS: [(Defect, Play); 34] = [
     (Defect::ReusedReadContext, Play::Scenario(scenarios::LATE_CONFIRMATIONS)),
     (Defect::LeaseOfRaftRs, Play::Scenario(scenarios::PAUSED_LEADER)),
     (Defect::LeaseAfterTimeoutNow, Play::Scenario(scenarios::READ_AFTER_HANDING_OVER)),
+    (Defect::VoteAfterLateAnswer, Play::Scenario(leases::LATE_REJECTION)),
     (Defect::TickBurst, Play::Scenario(scenarios::PAUSED_FOLLOWERS)),
     (Defect::OldIdAfterWipe, Play::Seeds(crashing)),
     (Defect::ReplyBeforeCommit, Play::Seeds(crashing)),

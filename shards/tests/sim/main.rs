@@ -21,6 +21,7 @@ mod faults;
 mod forwarding;
 mod installation;
 mod laggards;
+mod leases;
 mod network;
 mod options;
 mod overload;

@@ -876,7 +876,7 @@ fn commands_that_come_during_a_write_share_an_entry() {
 }
 
 /// Plays all variants of a scenario.
-fn hold(scenario: Scenario) {
+pub fn hold(scenario: Scenario) {
     let mut met = 0;
     for variant in 0..scenario.variants {
         match (scenario.play)(variant) {

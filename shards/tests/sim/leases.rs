@@ -1,0 +1,70 @@
+//! What a lease rests on, and what it must not make a reader wait for.
+
+use history::register::Input;
+use shards::contract::{ReadMode, Role};
+
+use crate::options::{MILLI, Options};
+use crate::scenarios::{Scenario, Stage, at, hold, quiet, set};
+
+fn settled() -> Result<Stage, String> {
+    Stage::settled(Options { reads: ReadMode::Lease, ..quiet() })
+}
+
+fn has_lease(stage: &Stage) -> bool {
+    stage.status(1).is_some_and(|status| status.lease.is_some())
+}
+
+/// While the leader stands still, node 2 becomes a candidate and rejects a pre-vote of node 3. That
+/// arrives, with a later term and a new campaign behind it, when node 3 has granted a lease again.
+pub const LATE_REJECTION: Scenario = Scenario {
+    variants: 8,
+    play: |variant| {
+        let mut stage = settled()?;
+        stage.ask_anew(1, set("first", None));
+        stage.pass(100 * MILLI + variant * 10 * MILLI)?;
+        let wakes_at = stage.world.now + 900 * MILLI;
+        stage.world.freeze(at(1), 900 * MILLI);
+        stage.block(&[2], &[1]);
+        stage.block(&[1], &[2]);
+        let term = |stage: &Stage| stage.status(2).map(|status| status.leader.term);
+        let before = term(&stage);
+        let met = stage.pass_until(600 * MILLI, |stage| term(stage) > before)?;
+        stage.block(&[2], &[3]);
+        stage.pass(wakes_at - stage.world.now + 100 * MILLI)?;
+        stage.ask_anew(1, Input::Get);
+        let met = stage.pass_until(10 * MILLI, has_lease)? && met;
+        let met = met && stage.role(3) == Some(Role::Follower);
+        stage.block(&[1], &[3]);
+        stage.block(&[3], &[1]);
+        stage.unblock(&[2], &[3]);
+        stage.pass_until(250 * MILLI, |stage| stage.leads(2) || !has_lease(stage))?;
+        stage.ask_anew(2, set("second", None));
+        stage.pass(2 * MILLI)?;
+        stage.ask_anew(1, Input::Get);
+        stage.pass(10 * MILLI)?;
+        stage.judge()?;
+        Ok(met)
+    },
+};
+
+#[test]
+fn a_late_rejection_frees_no_voter_from_the_lease_it_granted() {
+    hold(LATE_REJECTION);
+}
+
+/// Nothing else happens in the shard, so that only the read can bring a turn before the next tick.
+#[test]
+fn a_read_by_lease_that_finds_its_key_due_waits_for_no_tick() {
+    let mut stage = settled().expect("no violation");
+    for round in 0..20 {
+        stage.ask_anew(1, set("mortal", Some(100 * MILLI)));
+        stage.ask_anew(1, Input::Get);
+        stage.pass(103 * MILLI).expect("no violation");
+        assert!(has_lease(&stage));
+        stage.ask_anew(1, Input::Get);
+        stage.pass(4 * MILLI).expect("no violation");
+        assert!(!stage.world.workload.is_waiting(), "no answer within 4 ms in round {round}");
+        stage.pass(100 * MILLI).expect("no violation");
+    }
+    stage.judge().expect("no violation");
+}
