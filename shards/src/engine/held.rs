@@ -31,6 +31,8 @@ pub struct Held {
     pub unwritten_bytes: usize,
     /// See `unwritten_bytes`.
     pub unwritten: usize,
+    /// Raft messages that wait for the log.
+    pub unsent: usize,
     /// Snapshots on their way from or to other replicas.
     pub transfers: usize,
 }

@@ -34,6 +34,7 @@ mod removal;
 mod run;
 mod scenarios;
 mod shard_time;
+mod stalled_disk;
 mod transactions;
 mod workload;
 mod world;

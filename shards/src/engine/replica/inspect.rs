@@ -139,6 +139,7 @@ impl Replica {
         held.rounds += self.raw.raft.read_only.pending_read_index.len();
         held.committed_bytes += self.backlog.bytes();
         held.aside_bytes += self.log.aside_bytes();
+        held.unsent += self.held_messages.len() + self.raw.raft.msgs.len();
         held.log_bytes += self.log.bytes();
     }
 

@@ -30,6 +30,10 @@ use crate::raft_log::is_stub;
 
 /// Room for more messages than this is not kept.
 const MAILBOX_MESSAGES_MAX: usize = 16;
+/// Messages that wait for the log. While a disk is full every heartbeat would add one, so that
+/// beyond this they are dropped, as a network may. Those that come with a record are kept: the
+/// leader's window bounds them.
+const UNSENT_MESSAGES_MAX: usize = 256;
 
 /// What a replica has recorded in one pass, and waits for the log with.
 #[derive(Debug)]
@@ -110,7 +114,9 @@ impl Replica {
         let has_promised = self.record_hard_state(journal);
         let must_persist = snapshot.is_some() || last_entry.is_some() || has_promised;
         let awaits_disk = self.awaits_disk && !defect::is(Defect::SkippedSync);
-        if awaits_disk && (must_persist || self.unpersisted > 0) {
+        if !must_persist && self.held_messages.len() >= UNSENT_MESSAGES_MAX {
+            self.raw.raft.msgs.clear();
+        } else if awaits_disk && (must_persist || self.unpersisted > 0) {
             self.unpersisted += 1;
             let (shard, id, messages) = (self.shard, self.me, self.raw.raft.msgs.len());
             self.held_messages.extend(self.raw.raft.msgs.drain(..));
@@ -129,6 +135,13 @@ impl Replica {
         self.apply(now, courier);
         if !self.raw.raft.read_states.is_empty() {
             self.confirm_reads(now, courier);
+        }
+    }
+
+    /// Bounds what gathers during an installation, in which nothing is taken from raft-rs.
+    pub(super) fn drop_surplus_messages(&mut self) {
+        if self.is_installing() {
+            self.raw.raft.msgs.truncate(UNSENT_MESSAGES_MAX);
         }
     }
 
