@@ -165,6 +165,8 @@ pub struct Replica {
     held_messages: VecDeque<Message>,
     /// Term, vote and commit index as they were last taken from raft-rs.
     recorded: HardState,
+    /// The latest term that a restart would find.
+    durable_term: Term,
     /// Whether raft-rs has an entry that it was not asked to send.
     has_unsent_proposal: bool,
     staged: Option<Staged>,
@@ -313,6 +315,7 @@ impl Replica {
             election_ticks,
             formation,
             recorded: raw.raft.hard_state(),
+            durable_term: Term(raw.raft.term),
             raw,
             log,
             store: Box::new(Store::new(settings)),

@@ -249,6 +249,31 @@ fn nobody_hears_of_a_recovery_that_a_crash_would_undo() {
     wait_until(&mut play, |stage| stage.leads(3) && epoch(stage, 2) == epoch(stage, 3));
 }
 
+/// It wins its election alone, and would win that of the same term again after a crash.
+#[test]
+fn the_only_voter_sends_no_entry_of_a_term_that_a_crash_would_undo() {
+    let mut play = filled();
+    lose_the_others(&mut play);
+    recover(&mut play);
+    wait_until(&mut play, |stage| stage.leads(3));
+    play.stage.world.crash(NodeId(1), Loss::Everything);
+    play.stage.world.boot(NodeId(1));
+    wait_until(&mut play, |stage| stage.world.checkers.restores == 1);
+    play.stage.world.crash(NodeId(3), Loss::Memory);
+    play.stage.pass(SECOND).expect("no violation");
+    play.stage.world.boot(NodeId(3));
+    stall_disk(&mut play, 2 * SECOND);
+    play.stage.pass(SECOND).expect("no violation");
+    assert!(play.stage.leads(3));
+    let term = play.stage.status(3).expect("it runs").leader.term;
+    let has_entry_of_it = |stage: &Stage| {
+        let core = &stage.world.seat(at(1)).expect("it runs").core;
+        (1..100).any(|index| core.entry(SHARD, Index(index)).is_some_and(|entry| entry.0 == term))
+    };
+    assert!(!has_entry_of_it(&play.stage));
+    wait_until(&mut play, has_entry_of_it);
+}
+
 #[test]
 fn a_crash_amid_an_operators_recovery_loses_no_key() {
     let (mut former, mut new) = (0, 0);

@@ -7,8 +7,8 @@
 //! does. Elections, the matching of logs and the commit index are raft-rs' alone.
 //!
 //! Invariants (Ongaro, *Consensus: Bridging Theory and Practice*, 3.8 and 10.2.1):
-//! - A leader's messages leave at once. Those of every other role wait until all that was recorded
-//!   with and before them is durable, and keep their order.
+//! - A leader's messages leave at once, if its term is durable. Those of every other role wait
+//!   until all that was recorded with and before them is durable, and keep their order.
 //! - raft-rs is told that something is persisted in the order in which it was recorded.
 //! - An entry is applied when it is durable here, and a commit index that covers it is recorded.
 //! - Nothing is recorded or said while the store is [installed](super::installing).
@@ -42,6 +42,7 @@ pub struct Persisting {
     pub shard: ShardId,
     /// The replica; a later one in its place must not take it for its own.
     pub id: ReplicaId,
+    term: Term,
     snapshot: Option<Index>,
     last_entry: Option<(Index, Term)>,
     /// How many of the messages that the replica holds back may leave then.
@@ -98,7 +99,12 @@ impl Replica {
         courier: &mut Courier<'_>,
     ) {
         let has_proposal = std::mem::take(&mut self.has_unsent_proposal);
-        if self.raw.raft.state == StateRole::Leader {
+        let (term, leads) = (Term(self.raw.raft.term), self.raw.raft.state == StateRole::Leader);
+        if leads && self.awaits_disk && term > self.durable_term {
+            // An only voter has asked nobody. After a crash it would lead this term once more, and
+            // a learner would keep the entries of the first time. Heartbeats make up for these.
+            self.raw.raft.msgs.clear();
+        } else if leads {
             self.note_lacked();
             self.send_messages(courier);
             if has_proposal {
@@ -120,14 +126,15 @@ impl Replica {
             self.unpersisted += 1;
             let (shard, id, messages) = (self.shard, self.me, self.raw.raft.msgs.len());
             self.held_messages.extend(self.raw.raft.msgs.drain(..));
-            let waiting = Waiting::Ready(Persisting { shard, id, snapshot, last_entry, messages });
+            let waiting =
+                Waiting::Ready(Persisting { shard, id, term, snapshot, last_entry, messages });
             match must_persist {
                 true => journal.wait(waiting),
                 false => journal.wait_behind(waiting),
             }
         } else {
             self.send_messages(courier);
-            self.tell_persisted(snapshot, last_entry);
+            self.tell_persisted(term, snapshot, last_entry);
         }
         self.raw.raft.msgs.shrink_to(MAILBOX_MESSAGES_MAX);
         let durable = self.recorded.commit.min(self.raw.raft.raft_log.persisted);
@@ -148,7 +155,7 @@ impl Replica {
     /// A disk operation of an earlier turn has ended well.
     pub fn persisted(&mut self, persisted: Persisting, courier: &mut Courier<'_>) {
         self.unpersisted -= 1;
-        self.tell_persisted(persisted.snapshot, persisted.last_entry);
+        self.tell_persisted(persisted.term, persisted.snapshot, persisted.last_entry);
         for _ in 0..persisted.messages {
             let Some(message) = self.held_messages.pop_front() else {
                 unreachable!("a message that waited for the log is gone")
@@ -160,7 +167,13 @@ impl Replica {
         }
     }
 
-    fn tell_persisted(&mut self, snapshot: Option<Index>, last_entry: Option<(Index, Term)>) {
+    fn tell_persisted(
+        &mut self,
+        term: Term,
+        snapshot: Option<Index>,
+        last_entry: Option<(Index, Term)>,
+    ) {
+        self.durable_term = term;
         if let Some(index) = snapshot {
             self.raw.raft.on_persist_snap(index.0);
             self.is_provisional = false;
