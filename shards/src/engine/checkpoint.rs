@@ -56,7 +56,7 @@ impl Core {
                 // Its snapshot is on its way to another replica: at another time.
                 return None;
             }
-            _ => writer.restate(shard, &record_of(home)?),
+            _ => writer.restate(shard, &record_of(home)),
         }
         Some(())
     }
@@ -111,13 +111,14 @@ impl Core {
     }
 }
 
-/// What the log must know of a replica that has no state yet.
-fn record_of(home: &Home) -> Option<ReplicaRecord> {
-    let stage = match &home.member {
-        Member::Outsider(outsider) => Stage::Outsider(outsider.promised()?.clone()),
-        Member::Replica(_) => Stage::Newcomer,
+/// What the log must know of a replica that has no state yet. An outsider that has promised nothing
+/// has a record only to end those of its former life, which would keep their segments for ever.
+fn record_of(home: &Home) -> ReplicaRecord {
+    let promised = match &home.member {
+        Member::Outsider(outsider) => outsider.promised(),
+        Member::Replica(_) => None,
     };
-    Some(ReplicaRecord { id: home.id, stage })
+    ReplicaRecord { id: home.id, stage: promised.cloned().map_or(Stage::Newcomer, Stage::Outsider) }
 }
 
 #[cfg(test)]
@@ -125,7 +126,7 @@ mod tests {
     use super::*;
     use crate::command::{Command, Expiry, Operation, SetCondition};
     use crate::contract::{CoreConfig, DiskOperation, Input, Now, Outputs};
-    use crate::ids::{NodeId, ShardId};
+    use crate::ids::{NodeId, ReplicaId, ShardId};
     use crate::placement::Placement;
     use crate::reply::{Status, Token};
     use crate::request::RequestBatch;
@@ -157,19 +158,22 @@ mod tests {
             let placement = Placement::new(vec![NodeId(1)], shards).expect("a layout");
             let (segment_bytes, shard_bytes_max) = (SEGMENT_BYTES, 32 << 20);
             let config = CoreConfig { placement, segment_bytes, shard_bytes_max, ..config() };
-            let core = Core::new(config);
-            let mut alone = Alone {
-                core,
-                now: Now::default(),
-                shards,
-                next_key: 0,
-                disk_bytes: u64::MAX,
-                writes: Vec::new(),
-            };
+            let mut alone = Alone { shards, ..Alone::with(config) };
             while !(0..shards).all(|shard| alone.core.leads(ShardId(shard))) {
                 alone.write(0);
             }
             alone
+        }
+
+        fn with(config: CoreConfig) -> Self {
+            Alone {
+                core: Core::new(config),
+                now: Now::default(),
+                shards: 1,
+                next_key: 0,
+                disk_bytes: u64::MAX,
+                writes: Vec::new(),
+            }
         }
 
         /// Writes so many values, and the log once. Returns how many are acknowledged meanwhile.
@@ -248,6 +252,22 @@ mod tests {
             (0..100).for_each(|_| _ = alone.write(0));
             assert_eq!(alone.writes, [], "on a disk of {disk_bytes} bytes");
         }
+    }
+
+    #[test]
+    fn a_replica_that_has_started_over_and_finds_nobody_keeps_no_segment() {
+        // Nobody answers, so that its shards are never formed.
+        let mut alone = Alone::with(CoreConfig { segment_bytes: SEGMENT_BYTES, ..config() });
+        let former = ReplicaRecord { id: ReplicaId(11), stage: Stage::Newcomer };
+        let entry = raft::eraftpb::Entry { data: vec![1; 100_000], ..Default::default() };
+        alone.core.journal.writer().expect("a log").replica(ShardId(0), &former);
+        for _ in 0..300 {
+            let writer = alone.core.journal.writer().expect("a log");
+            writer.entries(ShardId(1), [(&entry).into()].into_iter());
+            writer.want();
+            alone.write(0);
+        }
+        assert!(alone.log_bytes() <= 10 * SEGMENT_BYTES, "{} bytes", alone.log_bytes());
     }
 
     #[test]
