@@ -63,10 +63,13 @@ pub struct Journal {
 impl Journal {
     /// The journal of a core whose log goes on behind `recovered`.
     pub fn new(config: &CoreConfig, recovered: &Recovered) -> Self {
-        let writer = match config.durability {
+        let mut writer = match config.durability {
             Durability::Memory => None,
             Durability::Fsync => Some(Writer::resume(config.log, config.segment_bytes, recovered)),
         };
+        if let Some(writer) = &mut writer {
+            writer.draw_watermark(config.seed);
+        }
         Journal {
             writer,
             waiting: VecDeque::new(),

@@ -81,6 +81,8 @@ struct ShardLog<'a> {
 pub struct Log<'a> {
     shards: BTreeMap<ShardId, ShardLog<'a>>,
     segments: Vec<(u64, u64)>,
+    /// That of the last frame.
+    watermark: u32,
     next_sequence: u64,
     next_generation: u64,
 }
@@ -112,6 +114,7 @@ pub struct Recovered {
     pub(super) starts: BTreeMap<ShardId, u64>,
     pub(super) segments: Vec<(u64, u64)>,
     pub(super) last_segment: u64,
+    pub(super) watermark: u32,
     pub(super) next_sequence: u64,
     pub(super) next_generation: u64,
 }
@@ -123,6 +126,7 @@ impl Default for Recovered {
             starts: BTreeMap::new(),
             segments: Vec::new(),
             last_segment: 0,
+            watermark: 0,
             next_sequence: 1,
             next_generation: 1,
         }
@@ -133,8 +137,15 @@ fn damaged<T>(what: impl Into<String>) -> Result<T, ReadError> {
     Err(ReadError::Damaged(what.into()))
 }
 
-/// The frame at `offset`, if there is a valid one: its sequence, its payload and its length.
-fn frame_at<'a>(segment: &Segment<'a>, offset: usize) -> Option<(u64, &'a [u8], usize)> {
+/// A valid frame.
+struct Frame<'a> {
+    watermark: u32,
+    sequence: u64,
+    payload: &'a [u8],
+}
+
+/// The frame at `offset`, if there is a valid one in a log that has come to `known_watermark`.
+fn frame_at<'a>(segment: &Segment<'a>, offset: usize, known_watermark: u32) -> Option<Frame<'a>> {
     let bytes = segment.bytes.get(offset..)?;
     let mut header = Reader(bytes.get(..FRAME_HEADER_BYTES)?);
     if header.u32()? != FRAME_MAGIC {
@@ -144,12 +155,15 @@ fn frame_at<'a>(segment: &Segment<'a>, offset: usize) -> Option<(u64, &'a [u8], 
     let checksum = header.u32()?;
     let frame = bytes.get(..length as usize)?;
     let checked = frame.get(CHECKED_FROM..)?;
-    let _zero = header.u32()?;
+    let watermark = header.u32()?;
+    if offset > 0 && known_watermark != 0 && watermark != known_watermark {
+        return None;
+    }
     let (number, sequence) = (header.u64()?, header.u64()?);
     let is_sound =
         crc32c::crc32c_append(length, checked) == checksum || defect::is(Defect::IgnoredChecksum);
     let is_valid = is_sound && number == segment.number;
-    is_valid.then_some((sequence, frame.get(FRAME_HEADER_BYTES..)?, length as usize))
+    is_valid.then_some(Frame { watermark, sequence, payload: frame.get(FRAME_HEADER_BYTES..)? })
 }
 
 /// Reads the log `identity` from its segments, which stand in ascending order.
@@ -157,8 +171,13 @@ fn frame_at<'a>(segment: &Segment<'a>, offset: usize) -> Option<(u64, &'a [u8], 
 /// # Errors
 /// If it is another's, or if something that was durable is missing or damaged.
 pub fn read<'a>(identity: LogIdentity, segments: &[Segment<'a>]) -> Result<Log<'a>, ReadError> {
-    let mut log =
-        Log { shards: BTreeMap::new(), segments: Vec::new(), next_sequence: 1, next_generation: 1 };
+    let mut log = Log {
+        shards: BTreeMap::new(),
+        segments: Vec::new(),
+        watermark: 0,
+        next_sequence: 1,
+        next_generation: 1,
+    };
     let mut expected = None;
     for (place, segment) in segments.iter().enumerate() {
         if (segment.bytes.len() as u64) < segment.created_bytes {
@@ -170,8 +189,8 @@ pub fn read<'a>(identity: LogIdentity, segments: &[Segment<'a>]) -> Result<Log<'
             ));
         }
         let before = expected;
-        let goes_on = segments.get(place + 1).and_then(|next| frame_at(next, 0));
-        let goes_on_with = goes_on.map(|(sequence, ..)| sequence);
+        let goes_on = segments.get(place + 1).and_then(|next| frame_at(next, 0, log.watermark));
+        let goes_on_with = goes_on.map(|frame| frame.sequence);
         read_segment(identity, segment, goes_on_with, &mut expected, &mut log)?;
         // One that was made ahead of need holds nothing yet, and is the next to be written.
         if expected != before {
@@ -193,7 +212,9 @@ fn read_segment<'a>(
 ) -> Result<(), ReadError> {
     let mut offset = 0;
     let mut is_named = false;
-    while let Some((sequence, payload, length)) = frame_at(segment, offset) {
+    while let Some(Frame { watermark, sequence, payload }) =
+        frame_at(segment, offset, log.watermark)
+    {
         if expected.is_some_and(|expected| expected != sequence) {
             break;
         }
@@ -202,7 +223,8 @@ fn read_segment<'a>(
             return damaged(format!("segment {} does not say whose it is", segment.number));
         }
         *expected = Some(sequence + 1);
-        offset += whole_blocks(length);
+        log.watermark = watermark;
+        offset += whole_blocks(FRAME_HEADER_BYTES + payload.len());
     }
     // Where the next segment goes on without a gap, nothing is missing here, and the rest of the
     // segment, which may be most of it, need not be read.
@@ -210,7 +232,7 @@ fn read_segment<'a>(
         return Ok(());
     }
     let later = (offset..segment.bytes.len()).step_by(BLOCK_BYTES).find_map(|offset| {
-        let (sequence, ..) = frame_at(segment, offset)?;
+        let sequence = frame_at(segment, offset, log.watermark)?.sequence;
         expected.is_none_or(|expected| sequence >= expected).then_some((offset, sequence))
     });
     match later {
@@ -542,6 +564,7 @@ impl Log<'_> {
             starts: self.shards.iter().map(|(&shard, known)| (shard, known.start)).collect(),
             segments: self.segments.clone(),
             last_segment: self.segments.last().map_or(0, |(number, _)| *number),
+            watermark: self.watermark,
             next_sequence: self.next_sequence,
             next_generation: self.next_generation,
         })

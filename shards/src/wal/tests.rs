@@ -455,6 +455,110 @@ fn a_vote_outlives_the_log_that_a_replacement_releases() {
     assert_eq!(recovered.replicas[&shard].hard_state, HardState { term: 7, vote: 12, commit: 9 });
 }
 
+/// Carries out what is wanted, but no more than so many writes.
+fn pump(writer: &mut Writer, files: &mut Files, writes_max: usize) {
+    writer.want();
+    for _ in 0..writes_max {
+        let Some(operation) = writer.next_write() else { return };
+        files.write(&operation, usize::MAX);
+        let DiskOperation::Write { id, .. } = operation else { unreachable!("a write") };
+        writer.complete(id);
+        writer.release().into_iter().for_each(|release| files.write(&release, 0));
+    }
+}
+
+fn member() -> ReplicaRecord {
+    ReplicaRecord { id: ReplicaId(11), stage: Stage::Member(formation()) }
+}
+
+/// An entry behind the formation that is never committed, so that nobody looks into it.
+fn opaque(data: &[u8]) -> impl Iterator<Item = EntryRef<'_>> {
+    let entry_type = raft::eraftpb::EntryType::EntryNormal;
+    [EntryRef { index: 2, term: 1, entry_type, data }].into_iter()
+}
+
+#[test]
+fn a_checkpoint_that_fills_a_frame_does_not_end_before_its_vote_and_its_entries() {
+    let (shard, other) = (ShardId(0), ShardId(1));
+    let hard_state = HardState { term: 5, vote: 12, commit: 1, ..HardState::default() };
+    let head = CheckpointHead {
+        id: ReplicaId(11),
+        formation: formation(),
+        applied: crate::raft_log::FORMATION,
+        conf_state: ConfState { voters: vec![11, 12, 13], ..ConfState::default() },
+        hard_state: hard_state.clone(),
+        is_damaged: false,
+    };
+    let store = crate::store::Store::new(crate::store::StoreSettings::of(&config()));
+    for left_bytes in (0..400).step_by(10) {
+        let mut writer = Writer::resume(IDENTITY, SEGMENT, &Recovered::default());
+        let mut files = Files::default();
+        writer.replica(shard, &member());
+        writer.hard_state(shard, &hard_state);
+        writer.entries(shard, opaque(b"acknowledged"));
+        pump(&mut writer, &mut files, 1);
+        writer.replica(other, &member());
+        writer.entries(other, opaque(&vec![0; (1 << 20) - left_bytes]));
+        let generation = writer.begin_checkpoint(shard, &head, opaque(b"acknowledged"));
+        if writer.takes_chunks(generation) {
+            writer.checkpoint_chunk(shard, generation, |out| store.snapshot(out));
+            writer.end_checkpoint(shard, generation);
+        }
+        pump(&mut writer, &mut files, 1);
+        let replica = &files.read().expect("a sound log").replicas[&shard];
+        assert_eq!((replica.hard_state.vote, replica.entries.len()), (12, 1), "{left_bytes}");
+    }
+}
+
+/// Values of clients lie in a recycled file, behind what has been written into it since.
+#[test]
+fn a_value_that_looks_like_a_frame_is_not_taken_for_one() {
+    // The forger knows all but the seed: his frames are those of a log that is written alike.
+    let log_of = |seed, frames| {
+        let mut writer = Writer::resume(IDENTITY, SEGMENT, &Recovered::default());
+        writer.draw_watermark(seed);
+        let mut files = Files::default();
+        writer.replica(ShardId(0), &member());
+        for term in 1..=frames {
+            writer.hard_state(ShardId(0), &HardState { term, ..HardState::default() });
+            pump(&mut writer, &mut files, 1);
+        }
+        files
+    };
+    let forged = log_of(2, 20);
+    let second = SEGMENT as usize / BLOCK_BYTES;
+    // Right behind the end, further behind it, and in a segment that was made ahead of need.
+    for (frames, segment, block) in [(3, 1, 3), (3, 1, 9), (second as u64, 2, 2)] {
+        let mut files = log_of(1, frames);
+        let file = files.0.entry(segment).or_insert_with(|| vec![0xa5; SEGMENT as usize]);
+        let place = block * BLOCK_BYTES..(block + 1) * BLOCK_BYTES;
+        file[place.clone()].copy_from_slice(&forged.0[&segment][place]);
+        let recovered = files.read().expect("a sound log");
+        assert_eq!(recovered.replicas[&ShardId(0)].hard_state.term, frames);
+    }
+}
+
+#[test]
+fn a_log_gets_one_watermark_for_good_and_damage_shows_across_lives() {
+    let mut files = Files::default();
+    for (life, seed) in [None, Some(1), Some(2)].into_iter().enumerate() {
+        let mut writer = Writer::resume(IDENTITY, SEGMENT, &files.read().expect("a sound log"));
+        seed.into_iter().for_each(|seed| writer.draw_watermark(seed));
+        for _ in 0..2 {
+            writer.replica(ShardId(life as u16), &member());
+            writer.want();
+            let operation = writer.next_write().expect("a write");
+            files.write(&operation, usize::MAX);
+            let DiskOperation::Write { id, .. } = operation else { unreachable!("a write") };
+            writer.complete(id);
+        }
+        assert_eq!(files.read().expect("a sound log").replicas.len(), life + 1);
+        let mut damaged = files.clone();
+        damaged.0.values_mut().next_back().expect("a segment")[40] ^= 1;
+        assert!(matches!(damaged.read(), Err(ReadError::Damaged(_))), "life {life}");
+    }
+}
+
 #[test]
 fn a_record_longer_than_a_segment_gets_one_of_its_own() {
     let mut writer = Writer::resume(IDENTITY, SEGMENT, &Recovered::default());

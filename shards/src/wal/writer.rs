@@ -73,6 +73,7 @@ struct Checkpoint {
 #[derive(Debug)]
 pub struct Writer {
     identity: LogIdentity,
+    watermark: u32,
     segment_bytes: u64,
     /// The segment that is being written, its length, and how far it is written.
     segment: u64,
@@ -114,6 +115,7 @@ impl Writer {
         }
         Writer {
             identity,
+            watermark: recovered.watermark,
             segment_bytes,
             segment: recovered.last_segment,
             length: 0,
@@ -132,6 +134,14 @@ impl Writer {
             end_bytes,
             may_release: true,
             spares: Vec::new(),
+        }
+    }
+
+    /// Gives a log that has no watermark one, before the first write. `seed` must be secret.
+    pub fn draw_watermark(&mut self, seed: u64) {
+        assert_eq!(self.length, 0, "the watermark of a segment that is begun is fixed");
+        if self.watermark == 0 {
+            self.watermark = (xxhash_rust::xxh3::xxh3_64(&seed.to_le_bytes()) as u32).max(1);
         }
     }
 
@@ -207,8 +217,10 @@ impl Writer {
         entries: impl Iterator<Item = EntryRef<'e>>,
     ) -> u64 {
         let generation = self.begin(shard, head, false);
-        self.hard_state(shard, &head.hard_state);
-        self.entries(shard, entries);
+        // However full the frame is now: the checkpoint may end in it, and release the former ones.
+        let last = self.batches.len() - 1;
+        record::push_hard_state(&mut self.batches[last], shard, &head.hard_state);
+        record::push_entries(&mut self.batches[last], shard, entries);
         generation
     }
 
@@ -351,7 +363,7 @@ impl Writer {
             self.starts.entry(shard).or_insert(self.segment);
         }
         let offset = self.offset;
-        seal(&mut bytes, self.segment, batch);
+        seal(&mut bytes, self.watermark, self.segment, batch);
         self.offset += bytes.len() as u64;
         let id = self.next_operation;
         self.next_operation += 1;
@@ -456,11 +468,11 @@ impl Writer {
 }
 
 /// Fills in the header, and zeros up to the next block.
-fn seal(bytes: &mut Vec<u8>, segment: u64, batch: BatchNumber) {
+fn seal(bytes: &mut Vec<u8>, watermark: u32, segment: u64, batch: BatchNumber) {
     let length = bytes.len() as u32;
     bytes[0..4].copy_from_slice(&FRAME_MAGIC.to_le_bytes());
     bytes[4..8].copy_from_slice(&length.to_le_bytes());
-    bytes[12..16].copy_from_slice(&[0; 4]);
+    bytes[12..16].copy_from_slice(&watermark.to_le_bytes());
     bytes[16..24].copy_from_slice(&segment.to_le_bytes());
     bytes[24..32].copy_from_slice(&batch.0.to_le_bytes());
     let checksum = crc32c::crc32c_append(length, &bytes[CHECKED_FROM..]);
