@@ -152,7 +152,7 @@ impl SegmentFiles {
         }
         let spare = match self.spares.last() {
             Some(spare) if bytes == self.segment_bytes => spare.clone(),
-            _ => self.make_spare(bytes, blocks)?,
+            _ => self.make_spare_in_place_of_others(bytes, blocks)?,
         };
         fs::rename(&spare, &path)?;
         self.spares.retain(|known| *known != spare);
@@ -205,6 +205,17 @@ impl SegmentFiles {
 
     fn spare_path(&self, suffix: &str) -> PathBuf {
         self.directory.join(format!("spare-{:010}{suffix}", self.next_spare))
+    }
+
+    /// Spares count as room, and are of no use for a segment of another length unless they go.
+    fn make_spare_in_place_of_others(&mut self, bytes: u64, blocks: Blocks) -> io::Result<PathBuf> {
+        loop {
+            match (self.make_spare(bytes, blocks), self.spares.last()) {
+                (Err(error), Some(other)) if is_full(&error) => fs::remove_file(other)?,
+                (made, _) => return made,
+            }
+            self.spares.pop();
+        }
     }
 
     fn make_spare(&mut self, bytes: u64, blocks: Blocks) -> io::Result<PathBuf> {

@@ -21,7 +21,7 @@ use super::data_directory::DataDirectory;
 use super::file::SegmentFile;
 use super::provisioner::FileCounts;
 use super::recovery::{RecoveryError, cluster_identity, recover};
-use super::segments::{self, Blocks, SegmentFiles};
+use super::segments::{self, Blocks, SegmentFiles, is_full};
 use super::writer::{LogWrite, LogWriter};
 use crate::net::readiness::ReadySet;
 use crate::net::runtime::{ExecutorSettings, start_executor};
@@ -196,6 +196,27 @@ fn mount_small(path: &Path, bytes: u64) -> std::io::Result<()> {
     let size = size.as_ptr().cast();
     // SAFETY: as above.
     check(unsafe { libc::mount(none.as_ptr(), path.as_ptr(), kind.as_ptr(), 0, size) })
+}
+
+#[test]
+fn spares_give_their_room_to_a_segment_that_is_longer() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test = std::thread::spawn(move || {
+        if let Err(error) = mount_small(directory.path(), 4 * BYTES) {
+            eprintln!("skipped: this process may not mount a file system: {error}");
+            return;
+        }
+        let mut files = SegmentFiles::open(directory.path(), BYTES).expect("a directory");
+        for number in 1..=3 {
+            files.provide(number, BYTES, Blocks::Reserved).expect("room");
+        }
+        files.release(3).expect("a release");
+        files.provide(4, 2 * BYTES, Blocks::Reserved).expect("room");
+        assert_eq!(files.spares(), 1);
+        let refused = files.provide(5, 2 * BYTES, Blocks::Reserved);
+        assert!(refused.is_err_and(|error| is_full(&error)));
+    });
+    test.join().expect("the test");
 }
 
 #[test]
