@@ -354,9 +354,14 @@ impl Shared {
     /// down from here on.
     ///
     /// # Errors
-    /// If this life was replaced by a later one before.
-    pub fn meet(&self, node: NodeId, incarnation: u64) -> Result<(), Outlived> {
-        let outlived = self.state.borrow_mut().peers.meet(node, incarnation)?;
+    /// As [`Peers::meet`].
+    pub fn meet(
+        &self,
+        node: NodeId,
+        incarnation: u64,
+        asked_in: Option<u64>,
+    ) -> Result<(), Outlived> {
+        let outlived = self.state.borrow_mut().peers.meet(node, incarnation, asked_in)?;
         for to in outlived {
             tracing::info!(peer = %to, "the peer has restarted");
             self.link_down(to, None);

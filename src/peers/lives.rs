@@ -47,13 +47,23 @@ impl Lives {
         Ok(self.current == Some(incarnation))
     }
 
-    /// Makes an incarnation the current one, and says whether it replaced another one.
+    /// The current incarnation, if one was met.
+    pub fn current(&self) -> Option<u64> {
+        self.current
+    }
+
+    /// Makes the incarnation that has answered the current one, and says whether it replaced
+    /// another one. `asked_in` was current before it was asked.
     ///
     /// # Errors
-    /// If it was replaced before.
-    pub fn meet(&mut self, incarnation: u64) -> Result<bool, Outlived> {
+    /// If it was replaced before, or may have been: incarnations have no order, and the answers on
+    /// several connections overtake each other. Then it has to be asked again.
+    pub fn meet(&mut self, incarnation: u64, asked_in: Option<u64>) -> Result<bool, Outlived> {
         if self.is_current(incarnation)? {
             return Ok(false);
+        }
+        if self.current != asked_in {
+            return Err(Outlived);
         }
         let Some(earlier) = self.current.replace(incarnation) else { return Ok(false) };
         if self.outlived.len() == OUTLIVED_MAX {
@@ -68,29 +78,46 @@ impl Lives {
 mod tests {
     use super::*;
 
+    /// Nobody else answers between the question and its answer.
+    fn meet(lives: &mut Lives, incarnation: u64) -> Result<bool, Outlived> {
+        lives.meet(incarnation, lives.current())
+    }
+
+    #[test]
+    fn a_late_answer_of_a_short_life_does_not_replace_the_next_one() {
+        let mut lives = Lives::default();
+        assert_eq!(meet(&mut lives, 5), Ok(false));
+        let asked_in = lives.current();
+        assert_eq!(lives.meet(7, asked_in), Ok(true));
+        assert_eq!(lives.meet(6, asked_in), Err(Outlived));
+        assert_eq!(lives.meet(7, asked_in), Ok(false));
+        // Had it been the later one, it would answer the next question too.
+        assert_eq!(meet(&mut lives, 6), Ok(true));
+    }
+
     #[test]
     fn a_life_that_was_replaced_never_returns() {
         let mut lives = Lives::default();
         assert_eq!(lives.is_current(5), Ok(false));
-        assert_eq!(lives.meet(5), Ok(false));
-        assert_eq!(lives.meet(5), Ok(false));
-        assert_eq!(lives.meet(9), Ok(true));
+        assert_eq!(meet(&mut lives, 5), Ok(false));
+        assert_eq!(meet(&mut lives, 5), Ok(false));
+        assert_eq!(meet(&mut lives, 9), Ok(true));
         assert_eq!(lives.is_current(9), Ok(true));
         assert_eq!(lives.is_current(5), Err(Outlived));
-        assert_eq!(lives.meet(5), Err(Outlived));
-        assert_eq!(lives.meet(9), Ok(false));
-        assert_eq!(lives.meet(7), Ok(true));
-        assert_eq!(lives.meet(9), Err(Outlived));
-        assert_eq!(lives.meet(5), Err(Outlived));
+        assert_eq!(meet(&mut lives, 5), Err(Outlived));
+        assert_eq!(meet(&mut lives, 9), Ok(false));
+        assert_eq!(meet(&mut lives, 7), Ok(true));
+        assert_eq!(meet(&mut lives, 9), Err(Outlived));
+        assert_eq!(meet(&mut lives, 5), Err(Outlived));
     }
 
     #[test]
     fn what_is_remembered_is_bounded() {
         let mut lives = Lives::default();
         for incarnation in 1..1_000 {
-            lives.meet(incarnation).expect("a new life");
+            meet(&mut lives, incarnation).expect("a new life");
         }
         assert_eq!(lives.outlived.len(), OUTLIVED_MAX);
-        assert_eq!(lives.meet(998), Err(Outlived));
+        assert_eq!(meet(&mut lives, 998), Err(Outlived));
     }
 }

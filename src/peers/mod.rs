@@ -369,13 +369,23 @@ impl Peers {
         Ok(self.has_met(to.node, incarnation)? && reached == Some(incarnation))
     }
 
+    /// The life in which a node was met last.
+    pub fn life_of(&self, node: NodeId) -> Option<u64> {
+        self.lives.get(&node)?.current()
+    }
+
     /// Notes in which life a node answered at its address, and returns the links that led to an
-    /// earlier one.
+    /// earlier one. `asked_in` is what [`life_of`](Self::life_of) said before it was asked.
     ///
     /// # Errors
-    /// If this life was replaced by a later one before.
-    pub fn meet(&mut self, node: NodeId, incarnation: u64) -> Result<Vec<Address>, Outlived> {
-        if !self.lives.entry(node).or_default().meet(incarnation)? {
+    /// If this life was replaced by a later one before, or may have been.
+    pub fn meet(
+        &mut self,
+        node: NodeId,
+        incarnation: u64,
+        asked_in: Option<u64>,
+    ) -> Result<Vec<Address>, Outlived> {
+        if !self.lives.entry(node).or_default().meet(incarnation, asked_in)? {
             return Ok(Vec::new());
         }
         let outlived = |(&to, link): (&Address, &Link)| {

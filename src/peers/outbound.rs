@@ -60,7 +60,7 @@ enum OpenError {
     Protocol(#[from] proto::peer::PeerError),
     #[error("{0} answered in its place")]
     WrongPeer(Address),
-    #[error("an earlier life of the peer answered")]
+    #[error("a life of the peer answered that may be over")]
     Outlived,
     #[error("who answered does not know the password of this cluster")]
     Password,
@@ -253,6 +253,7 @@ async fn connect_and_greet(
         let passwords = peers.config().passwords.clone();
         (peers.address(to), peers.hello(to, lane, nonce, None), passwords, peers.is_plain(to))
     };
+    let asked_in = shared.state.borrow().peers.life_of(to.node);
     let target = target.ok_or(OpenError::NoAddress(to))?;
     let certificates = shared.certificates.as_ref().filter(|_| !is_plain);
     let protection = certificates.map(|certificates| certificates.towards(target.ip()));
@@ -285,7 +286,7 @@ async fn connect_and_greet(
             Err(OpenError::Password)
         }
         HelloReply::Accepted(acceptance) => {
-            if shared.meet(to.node, acceptance.incarnation).is_err() {
+            if shared.meet(to.node, acceptance.incarnation, asked_in).is_err() {
                 return Err(OpenError::Outlived);
             }
             Ok((stream, acceptance))

@@ -99,15 +99,18 @@ fn a_new_life_ends_the_links_to_the_old_one() {
         let set = ReadySet::attended();
         let mut peers = peers();
         let (link, mut link_far) = pair(&set);
-        peers.meet(NodeId(2), 100).expect("the first life");
+        peers.meet(NodeId(2), 100, peers.life_of(NodeId(2))).expect("the first life");
         peers.set_up(THERE, link, 100);
-        assert_eq!(peers.meet(NodeId(2), 200), Ok(vec![THERE]));
+        assert_eq!(peers.meet(NodeId(2), 200, peers.life_of(NodeId(2))), Ok(vec![THERE]));
         assert!(peers.take_down(THERE, None));
         assert!(is_closed(&mut link_far));
         assert!(!peers.take_down(THERE, None));
-        assert!(peers.meet(NodeId(2), 100).is_err(), "the old life is never heard again");
+        assert!(
+            peers.meet(NodeId(2), 100, peers.life_of(NodeId(2))).is_err(),
+            "the old life is never heard again"
+        );
         assert!(peers.has_met(NodeId(2), 100).is_err());
-        assert_eq!(peers.meet(NodeId(2), 200), Ok(Vec::new()));
+        assert_eq!(peers.meet(NodeId(2), 200, peers.life_of(NodeId(2))), Ok(Vec::new()));
     });
 }
 
@@ -117,7 +120,7 @@ fn a_life_counts_once_it_was_met_and_is_an_impostor_s_while_a_link_to_another_on
         let set = ReadySet::attended();
         let mut peers = peers();
         assert_eq!(peers.has_met(NodeId(2), 100), Ok(false), "greeting is not enough");
-        peers.meet(NodeId(2), 100).expect("the first life");
+        peers.meet(NodeId(2), 100, peers.life_of(NodeId(2))).expect("the first life");
         assert_eq!(peers.has_met(NodeId(2), 100), Ok(true));
         assert_eq!(peers.has_met(NodeId(2), 200), Ok(false), "it may have restarted");
         let (link, _link_far) = pair(&set);
