@@ -119,7 +119,7 @@ impl Connection {
         let barrier = match company {
             Company::Requests if self.scripts == 0 => Barrier::None,
             Company::Requests => Barrier::Scripts,
-            Company::Scripts if self.replies.outstanding() > 0 => Barrier::Requests,
+            Company::Scripts if self.replies.needs_engine() => Barrier::Requests,
             Company::Scripts => Barrier::Room,
             Company::Reads => Barrier::Writes,
             Company::Nothing => Barrier::Everything,
@@ -150,9 +150,9 @@ impl Connection {
         match barrier {
             Barrier::None => false,
             Barrier::Scripts => self.scripts > 0,
-            Barrier::Requests => self.replies.outstanding() > 0,
+            Barrier::Requests => self.replies.needs_engine(),
             Barrier::Writes => self.scripts > 0 || self.replies.has_unanswered_writes(),
-            Barrier::Everything => self.scripts > 0 || self.replies.outstanding() > 0,
+            Barrier::Everything => self.scripts > 0 || self.replies.needs_engine(),
             Barrier::Room => self.scripts >= SCRIPTS_MAX,
         }
     }

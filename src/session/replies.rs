@@ -672,7 +672,10 @@ impl ReplyQueue {
                 let held = self.held.get(slot.held);
                 part.encoded = self.stash.add(|out| slot.context.render(reply, value, held, out));
             }
-        } else if slot.failure.is_none_or(|failure| rank(failure) < rank(reply.status)) {
+        } else if slot.failure.is_none_or(|failure| rank(failure) < rank(reply.status))
+            // To ask again for more than a connection may be owed would not help.
+            && (slot.aggregate, slot.failure) != (Aggregate::Array, Some(Status::TooLarge))
+        {
             slot.failure = Some(reply.status);
         }
         let (shard, is_write) = (part.shard, part.is_write);
@@ -773,6 +776,11 @@ impl ReplyQueue {
             && !matches!(command.operation, Operation::Stage { .. })
         {
             self.protect_reads(shard, command.key, requests);
+            if let Operation::TakeOver { from, how } = command.operation
+                && how.removes
+            {
+                self.protect_reads(shard, from, requests);
+            }
         }
         let ordered =
             if is_read { self.order.send_read(shard) } else { self.order.send_write(shard) };
@@ -890,6 +898,11 @@ impl ReplyQueue {
     /// Requests and parts of requests at the engine.
     pub fn outstanding(&self) -> u32 {
         self.share.unanswered()
+    }
+
+    /// Whether the engine has requests, or will be asked for more of a long value.
+    pub fn needs_engine(&self) -> bool {
+        self.outstanding() > 0 || !self.long_reads.is_empty()
     }
 
     /// Whether the engine has writes that it has not answered.

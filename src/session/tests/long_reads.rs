@@ -153,24 +153,54 @@ fn however_many_long_values_a_pipeline_asks_for_it_gets_them_all() {
     }
 }
 
-#[test]
-fn a_long_read_that_waited_too_long_for_others_is_refused_and_the_next_one_served() {
-    let core_reads = Rc::new(CoreReads::default());
-    let value = pattern(2_000_000, 6);
+/// Connections that read a long value and a short one. The last has to wait for the others.
+fn crowd(core_reads: &Rc<CoreReads>, value: &[u8]) -> Vec<Rig> {
     let mut crowd = Vec::new();
     loop {
         let mut rig = Rig::sharing(PortKind::AnyCore, core_reads.clone());
         rig.facts.value_bytes_max = 16 << 20;
-        rig.request(&[b"SET", b"long", &value]);
+        rig.request(&[b"SET", b"long", value]);
         rig.request(&[b"SET", b"short", b"value"]);
         rig.feed(&[request(&[b"GET", b"long"]), request(&[b"GET", b"short"])].concat());
         rig.answer();
         let waits = rig.requests.is_empty();
         crowd.push(rig);
         if waits {
-            break;
+            return crowd;
         }
     }
+}
+
+#[test]
+fn a_script_waits_for_a_long_read_that_waits_for_others() {
+    let (core_reads, value) = (Rc::new(CoreReads::default()), pattern(2_000_000, 6));
+    let mut crowd = crowd(&core_reads, &value);
+    let mut last = crowd.pop().expect("the one that waits");
+    let script = b"return redis.call('set', KEYS[1], 'later')";
+    last.feed(&request(&[b"EVAL", script, b"1", b"long"]));
+    (0..10).for_each(|_| last.answer());
+    drop(crowd);
+    assert_eq!(core_reads.call_next(), Some(7));
+    last.session.take_turn(&mut last.requests);
+    assert!(settle(&mut last).starts_with(&bulk(&value)));
+    assert!(last.session.wants_input());
+}
+
+#[test]
+fn a_read_does_not_miss_the_key_that_its_connection_renames_behind_it() {
+    let value = pattern(1_700_000, 1);
+    for rename in [&b"RENAME"[..], b"RENAMENX"] {
+        let mut rig = rig(1);
+        rig.request(&[b"SET", b"{k}1", &value]);
+        let input = [request(&[b"GET", b"{k}1"]), request(&[rename, b"{k}1", b"{k}2"])].concat();
+        assert!(rig.exchange(&input).starts_with(&bulk(&value)));
+    }
+}
+
+#[test]
+fn a_long_read_that_waited_too_long_for_others_is_refused_and_the_next_one_served() {
+    let core_reads = Rc::new(CoreReads::default());
+    let mut crowd = crowd(&core_reads, &pattern(2_000_000, 6));
     assert!(crowd.len() > 1, "the first need not wait");
     let mut last = crowd.pop().expect("the one that waits");
     assert_eq!(core_reads.next_late(Nanos(1_000), Nanos(1_000)), Some(7));
