@@ -798,6 +798,7 @@ impl Core {
         self.siblings.seal(&mut self.outbox);
         self.pump_transfers();
         self.outbox.flush(outputs);
+        self.work.forget_values();
         let next_tick = self.next_tick.unwrap_or(now.monotonic);
         outputs.next_deadline = match self.dirty.is_empty() {
             true => {

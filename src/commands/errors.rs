@@ -76,7 +76,7 @@ pub fn of_status(status: Status) -> &'static str {
         Status::LinkLost => "UNKNOWN the link to the leader broke before it answered",
         Status::CoveredBySnapshot => "UNKNOWN a snapshot covered the outcome",
         Status::ReplicaStopped => "UNKNOWN the replica stopped before the outcome was known",
-        Status::AnswersTooLong => "UNKNOWN it ran, and replies of more than 16 MiB are not sent",
+        Status::AnswersTooLong => "UNKNOWN it ran, and its reply is not sent: too much at once",
     }
 }
 

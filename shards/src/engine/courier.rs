@@ -47,18 +47,23 @@ pub(super) struct Courier<'a> {
 pub(super) type Refusals = std::collections::BTreeMap<(ShardId, Address), u64>;
 
 impl Courier<'_> {
-    /// Hands an outcome to its origin.
+    /// Hands an outcome to its origin, or says why not if the turn has no room for its value.
     pub fn deliver(
         &mut self,
         shard: ShardId,
         view: LeaderView,
         origin: Origin,
         outcome: &Outcome<'_>,
+        is_read: bool,
     ) {
+        let value_len = outcome.value.map_or(0, <[u8]>::len);
+        if !self.work.take_value(value_len, is_read) {
+            let status = if is_read { Status::Overloaded } else { Status::AnswersTooLong };
+            return self.fail(shard, view, &[origin], status);
+        }
         match origin {
             Origin::Local(token) => outcome.push_to(self.replies, token),
             Origin::Remote { to, batch, ordinal } => {
-                let value_len = outcome.value.map_or(0, <[u8]>::len);
                 if let Some(frame) = self.outbox.reply_frame(to, value_len) {
                     let item = ReplyItem::of(ordinal, outcome);
                     frame.reply(RepliesHeader { shard, batch, view }, &item);

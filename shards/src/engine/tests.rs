@@ -100,6 +100,25 @@ fn set(value: &[u8], expiry: Expiry) -> Command<'_> {
 }
 
 #[test]
+fn a_turn_hands_out_a_bounded_amount_however_often_a_value_is_asked_for() {
+    const VALUE_BYTES: usize = 60_000;
+    let (mut engine, now) = lone_leader();
+    let mut turn = |command: &Command<'_>, times| {
+        let (mut batch, mut outputs) = (RequestBatch::default(), Outputs::default());
+        (0..times).for_each(|_| batch.push(ShardId(0), Token::default(), false, command));
+        engine.step(now, Input::Requests(&mut batch), &mut outputs);
+        engine.step(now, Input::EndOfTurn, &mut outputs);
+        let count = |status| outputs.replies.headers.iter().filter(|r| r.status == status).count();
+        [Status::Ok, Status::Overloaded, Status::AnswersTooLong].map(count)
+    };
+    assert_eq!(turn(&set(&[1; VALUE_BYTES], Expiry::Never), 1), [1, 0, 0]);
+    let read = Command { key: b"key", operation: Operation::Get { peek: true } };
+    let fits = (128 << 20) / VALUE_BYTES;
+    assert_eq!(turn(&read, 5_000), [fits, 5_000 - fits, 0]);
+    assert_eq!(turn(&read, 1), [1, 0, 0], "the next turn has room again");
+}
+
+#[test]
 fn a_node_that_is_alone_keeps_no_log_for_others() {
     let (mut engine, now) = lone_leader();
     let (mut batch, mut outputs) = (RequestBatch::default(), Outputs::default());

@@ -16,6 +16,9 @@
 //!
 //! Followers that have gathered entries which nobody waits for (`replica/backlog.rs`) share one
 //! *spare part* of each turn, so that they do not all apply in the same.
+//!
+//! One thing is refused rather than held back: more values than a turn can hand out. A short
+//! request can ask for the same megabyte a hundred thousand times.
 
 use std::collections::VecDeque;
 
@@ -32,11 +35,19 @@ const BYTES_PER_UNIT: u64 = 1_024;
 /// second. Every follower has as much to do with it as the leader has: so each leader proposes them
 /// less often, the more replicas there are.
 const REMOVAL_INTERVAL: Nanos = Nanos(4_000_000);
+/// Bytes of values that a turn hands out to reads, twice what one connection may be owed,
+const READ_BYTES_PER_TURN: usize = 128 << 20;
+/// and to writes, which have run by then. A link takes a little more before it is given up.
+const VALUE_BYTES_PER_TURN: usize = 192 << 20;
+/// Shorter values are not counted: they take little more than the request for them.
+const COUNTED_BYTES_MIN: usize = 128;
 
 /// What is left of a turn's share, and who waits for the next. See the module's description.
 #[derive(Debug)]
 pub struct Work {
     units: u64,
+    /// Bytes of values that were handed out in this turn.
+    value_bytes: usize,
     has_refused: bool,
     has_spare_part: bool,
     /// Shards that were refused in this turn.
@@ -54,6 +65,7 @@ impl Work {
     pub fn new(replicas: usize) -> Self {
         Work {
             units: 0,
+            value_bytes: 0,
             has_refused: false,
             has_spare_part: false,
             hungry: Vec::new(),
@@ -68,6 +80,23 @@ impl Work {
         self.units = UNITS_PER_TURN;
         self.has_spare_part = true;
         first.append(&mut self.hungry);
+    }
+
+    /// Counts a value of so many bytes that is to be handed out, unless the turn has no room.
+    #[inline]
+    pub fn take_value(&mut self, bytes: usize, is_read: bool) -> bool {
+        if bytes < COUNTED_BYTES_MIN {
+            return true;
+        }
+        let bytes_max = if is_read { READ_BYTES_PER_TURN } else { VALUE_BYTES_PER_TURN };
+        let has_room = self.value_bytes + bytes <= bytes_max;
+        self.value_bytes += if has_room { bytes } else { 0 };
+        has_room
+    }
+
+    /// The values of a turn have left.
+    pub fn forget_values(&mut self) {
+        self.value_bytes = 0;
     }
 
     /// Whether something may be applied. The last of it may exceed the share. A refusal is
@@ -127,6 +156,16 @@ impl Work {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn writes_and_short_values_are_answered_where_reads_have_no_room() {
+        let mut work = Work::new(3);
+        assert!(work.take_value(READ_BYTES_PER_TURN, true));
+        assert!(!work.take_value(COUNTED_BYTES_MIN, true));
+        assert!(work.take_value(VALUE_BYTES_PER_TURN - READ_BYTES_PER_TURN, false));
+        assert!(!work.take_value(COUNTED_BYTES_MIN, false));
+        assert!(work.take_value(COUNTED_BYTES_MIN - 1, true));
+    }
 
     #[test]
     fn a_turn_applies_until_its_share_is_spent_and_who_was_refused_comes_first_in_the_next() {

@@ -46,7 +46,7 @@ impl Replica {
                     expires_at: None,
                     value: None,
                 };
-                courier.deliver(shard, view, origin, &outcome);
+                courier.deliver(shard, view, origin, &outcome, false);
             }
         }
     }
