@@ -94,7 +94,7 @@ pub struct Client {
     /// Whether the reading task, while it is paused, takes more of them off the socket.
     is_holding: bool,
     resume: Signal,
-    /// When it was accepted, in seconds.
+    /// When it was accepted, or last seen to need no password, in seconds.
     since_second: u64,
     /// When the request that is incomplete began or was last seen to grow, in seconds.
     progress_second: u64,
@@ -257,6 +257,7 @@ impl Client {
         let before = requests.requests().len();
         self.session.refuse_turn(buffers, requests);
         self.in_flight += (requests.requests().len() - before) as u32;
+        self.resume_if_due();
     }
 
     /// Wakes the reading task if it waits for what has come now: room for requests, or the end.
@@ -421,6 +422,7 @@ impl Client {
             }
             return is_late;
         }
+        self.since_second = now_second;
         if self.is_holding {
             // Others may have made room for more.
             self.is_holding = false;
@@ -495,6 +497,8 @@ impl Client {
             Next::Share if self.backlog.is_over() => {
                 self.backlog.begin(self.stream.unread_bytes(), now);
             }
+            // With TLS fewer bytes are received than lay on the socket.
+            Next::Readable => self.backlog = Backlog::default(),
             // It may be up to the client how long this takes.
             Next::Resumed | Next::ResumedOrReadable | Next::ResumedWithin(_) => {
                 self.backlog = Backlog::default();

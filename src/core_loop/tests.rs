@@ -767,6 +767,32 @@ fn who_begins_a_request_and_does_not_go_on_is_closed_and_who_is_idle_is_not() {
 }
 
 #[test]
+fn who_has_to_show_a_password_again_has_as_long_as_at_first() {
+    let test = || async {
+        let Assembled { shared, .. } = Plan::single().assemble();
+        let (id, _far) = open_by_hand(&shared);
+        let mut state = shared.state.borrow_mut();
+        let later_second = state.now.monotonic.0 / 1_000_000_000 + 100;
+        let client = state.clients.get_mut(id).expect("it is open");
+        assert!(!client.check_progress(later_second, false));
+        assert!(!client.check_progress(later_second + 5, true));
+        assert!(client.check_progress(later_second + 15, true));
+    };
+    let settings = ExecutorSettings { name: "by-hand".to_owned(), cpu: None };
+    start_executor(&settings, test).expect("an executor").join().expect("the test holds");
+}
+
+#[test]
+fn a_request_for_more_than_a_turn_hands_out_is_not_told_to_try_again() {
+    const TIMES: usize = 200;
+    let node = Plan::single().start(1);
+    let mut stream = node.connect();
+    exchange(&mut stream, &set("k", &"v".repeat(1 << 20)), b"+OK\r\n");
+    let request = format!("*{}\r\n$4\r\nMGET\r\n{}", TIMES + 1, "$1\r\nk\r\n".repeat(TIMES));
+    exchange(&mut stream, request.as_bytes(), b"-ERR too much ");
+}
+
+#[test]
 fn who_asks_little_does_not_wait_for_those_who_ask_much() {
     let test = || async {
         let shared = Plan::single().assemble().shared;

@@ -8,11 +8,15 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::time::Duration;
 
-use socket2::{Domain, Protocol, SockAddr, Socket, Type};
+use socket2::{Domain, Protocol, SockAddr, Socket, TcpKeepalive, Type};
 
 /// Connections that may wait to be accepted. The kernel caps it at net.core.somaxconn.
 pub const BACKLOG: i32 = 4_096;
+/// A silent connection is probed after this, and ends after twice as long without an answer, as in
+/// Redis. A client whose machine or address translation is gone would keep its place for ever.
+const KEEPALIVE_AFTER: Duration = Duration::from_secs(300);
 
 /// Who may bind the same address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,8 +43,10 @@ impl Listener {
         if sharing == Sharing::BetweenCores {
             socket.set_reuse_port(true)?;
         }
-        // Accepted sockets inherit it, which saves a system call for each.
+        // Accepted sockets inherit these, which saves system calls for each.
         socket.set_tcp_nodelay(true)?;
+        let probes = TcpKeepalive::new().with_time(KEEPALIVE_AFTER);
+        socket.set_tcp_keepalive(&probes.with_interval(KEEPALIVE_AFTER / 3).with_retries(3))?;
         socket.set_nonblocking(true)?;
         socket.bind(&SockAddr::from(address))?;
         socket.listen(BACKLOG)?;
@@ -66,6 +72,17 @@ mod tests {
 
     fn any_port() -> SocketAddr {
         SocketAddr::from(([127, 0, 0, 1], 0))
+    }
+
+    #[test]
+    fn connections_notice_a_client_that_is_gone_without_a_word() {
+        let listener = Listener::bind(any_port(), Sharing::Exclusive).expect("a free port");
+        let _client = std::net::TcpStream::connect(listener.address().expect("an address"));
+        let socket = listener.into_socket();
+        socket.set_nonblocking(false).expect("a socket");
+        let (accepted, _) = socket.accept().expect("a connection");
+        assert_eq!(accepted.keepalive().ok(), Some(true));
+        assert_eq!(accepted.tcp_keepalive_time().ok(), Some(KEEPALIVE_AFTER));
     }
 
     #[test]
