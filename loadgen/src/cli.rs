@@ -100,7 +100,8 @@ pub struct Cli {
     /// What each key starts with; twelve digits follow.
     #[arg(long, value_name = "TEXT", default_value = "key:")]
     pub key_prefix: String,
-    /// Popularity of keys: uniform, zipf[:THETA], latest[:THETA] (the newest key is the most
+    /// Popularity of keys: uniform, zipf[:THETA], scrambled[:THETA] (YCSB's zipfian, with a longer
+    /// tail), latest[:THETA] (the newest key is the most
     /// popular one), hot:FRACTION:SHARE (of keys, of requests).
     #[arg(long, value_name = "NAME", default_value = "uniform")]
     pub distribution: Distribution,

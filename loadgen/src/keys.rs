@@ -22,6 +22,13 @@ pub enum Distribution {
         /// The exponent, above 0. YCSB uses 0.99.
         theta: f64,
     },
+    /// YCSB's *zipfian*: ranks are drawn from ten billion, however many keys there are, and hashed
+    /// to keys. So all keys share the long tail, and of 100,000 the most popular one is asked for
+    /// half as often as with [`Distribution::Zipf`].
+    Scrambled {
+        /// The exponent, above 0.
+        theta: f64,
+    },
     /// The newest key is the most popular one, of rank 1 in a zipf distribution, and so on to the
     /// oldest: YCSB's *latest*. Keys are as old as their numbers are small.
     Latest {
@@ -37,6 +44,8 @@ pub enum Distribution {
     },
 }
 
+/// The ranks of a scrambled distribution.
+const SCRAMBLED_RANKS: u64 = 10_000_000_000;
 /// The exponent of a zipf distribution that names none.
 pub const DEFAULT_THETA: f64 = 0.99;
 /// The largest exponent accepted: beyond it every request asks for the same key.
@@ -59,11 +68,15 @@ impl FromStr for Distribution {
             ("zipf", &[theta]) if theta > 0.0 && theta <= THETA_MAX => {
                 Ok(Distribution::Zipf { theta })
             }
+            ("scrambled", []) => Ok(Distribution::Scrambled { theta: DEFAULT_THETA }),
+            ("scrambled", &[theta]) if theta > 0.0 && theta <= THETA_MAX => {
+                Ok(Distribution::Scrambled { theta })
+            }
             ("latest", []) => Ok(Distribution::Latest { theta: DEFAULT_THETA }),
             ("latest", &[theta]) if theta > 0.0 && theta <= THETA_MAX => {
                 Ok(Distribution::Latest { theta })
             }
-            ("zipf" | "latest", &[_]) => {
+            ("zipf" | "scrambled" | "latest", &[_]) => {
                 Err(format!("theta must be above 0 and at most {THETA_MAX}"))
             }
             ("hot", &[fraction, share]) => {
@@ -76,7 +89,8 @@ impl FromStr for Distribution {
                 }
             }
             _ => Err(format!(
-                "`{text}` is none of uniform, zipf[:THETA], latest[:THETA], hot:FRACTION:SHARE"
+                "`{text}` is none of uniform, zipf[:THETA], scrambled[:THETA], latest[:THETA], \
+                 hot:FRACTION:SHARE"
             )),
         }
     }
@@ -87,6 +101,7 @@ impl std::fmt::Display for Distribution {
         match self {
             Distribution::Uniform => formatter.write_str("uniform"),
             Distribution::Zipf { theta } => write!(formatter, "zipf:{theta}"),
+            Distribution::Scrambled { theta } => write!(formatter, "scrambled:{theta}"),
             Distribution::Latest { theta } => write!(formatter, "latest:{theta}"),
             Distribution::Hot { fraction, share } => write!(formatter, "hot:{fraction}:{share}"),
         }
@@ -105,6 +120,7 @@ pub struct KeyChooser {
 enum Ranks {
     Uniform,
     Zipf(Zipf),
+    Scrambled { zipf: Zipf, salt: u64 },
     Latest(Zipf),
     Hot { hot_keys: u64, share: f64 },
 }
@@ -119,6 +135,9 @@ impl KeyChooser {
         let ranks = match distribution {
             Distribution::Uniform => Ranks::Uniform,
             Distribution::Zipf { theta } => Ranks::Zipf(Zipf::new(keys, theta)),
+            Distribution::Scrambled { theta } => {
+                Ranks::Scrambled { zipf: Zipf::new(SCRAMBLED_RANKS, theta), salt: mix(seed) }
+            }
             Distribution::Latest { theta } => Ranks::Latest(Zipf::new(keys, theta)),
             Distribution::Hot { fraction, share } => {
                 let hot_keys = ((keys as f64 * fraction).round() as u64).clamp(1, keys);
@@ -135,6 +154,7 @@ impl KeyChooser {
             // Scattering a uniform draw would change nothing but its cost.
             Ranks::Uniform => random.below(self.keys),
             Ranks::Zipf(zipf) => self.scatter.apply(zipf.rank(random)),
+            Ranks::Scrambled { zipf, salt } => mix(zipf.rank(random) ^ salt) % self.keys,
             Ranks::Latest(zipf) => self.keys - 1 - zipf.rank(random),
             Ranks::Hot { hot_keys, share } => {
                 let cold_keys = self.keys - hot_keys;
@@ -255,6 +275,17 @@ impl Permutation {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The weights of YCSB's ten billion ranks add up to 26.469.
+    #[test]
+    fn the_most_popular_scrambled_key_has_the_share_that_it_has_in_ycsb() {
+        let chooser = KeyChooser::new("scrambled".parse().expect("a distribution"), 100_000, 1);
+        let (mut random, mut counts) = (Random::stream(1, 0), vec![0; 100_000]);
+        (0..1_000_000).for_each(|_| counts[chooser.next(&mut random) as usize] += 1);
+        let share = f64::from(counts.iter().copied().max().unwrap_or(0)) / 1e6;
+        assert!((share * 26.469 - 1.0).abs() < 0.02, "{share}");
+        assert!(counts.iter().filter(|count| **count == 0).count() < 1_000, "all are asked for");
+    }
 
     #[test]
     fn the_scatter_is_a_permutation() {

@@ -181,7 +181,7 @@ fn find(
         print(&(best + &outcome.render()))
     };
     let paged = outcome.best().map_or(Ok(()), |best| write_page(html, best));
-    all([printed, write_json(json, to_json), paged])?;
+    all([printed, write_json(json, to_json), paged, outcome.error.clone().map_or(Ok(()), Err)])?;
     Ok(match (outcome.rate, outcome.bounded_by) {
         (Some(_), BoundedBy::Server) => ExitCode::SUCCESS,
         (None, BoundedBy::Server) => ExitCode::from(EXIT_NO_RATE),

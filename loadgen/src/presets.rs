@@ -35,7 +35,7 @@ impl Preset {
     /// # Errors
     /// If it needs what a key-value cache does not have.
     pub fn apply(self, options: &mut Options) -> Result<(), String> {
-        let zipfian = Distribution::Zipf { theta: DEFAULT_THETA };
+        let zipfian = Distribution::Scrambled { theta: DEFAULT_THETA };
         let latest = Distribution::Latest { theta: DEFAULT_THETA };
         let (read_share, writes, distribution) = match self {
             Preset::A => (0.5, Writes::Update, zipfian),
@@ -65,7 +65,7 @@ mod tests {
     fn workloads_are_those_of_the_paper_and_scans_are_refused() {
         let address = "127.0.0.1:1".parse().expect("an address");
         let base = Options::new(vec![address], Mode::Resp);
-        let zipf = "zipf:0.99";
+        let zipf = "scrambled:0.99";
         for (preset, reads, writes, distribution) in [
             (Preset::A, 0.5, Writes::Update, zipf),
             (Preset::B, 0.95, Writes::Update, zipf),

@@ -628,6 +628,14 @@ impl Report {
                 counts.unsent
             ));
         }
+        let unanswered = counts.lost_not_done + counts.lost_unknown;
+        if unanswered > 0 {
+            warnings.push(format!(
+                "{unanswered} requests got no reply, before --timeout or the end of their \
+                 connections; latencies are those of the others, so that the longest stalls may be \
+                 missing from them"
+            ));
+        }
         if counts.foreign_values > 0 {
             warnings.push(format!(
                 "{} values had a length that this run does not write: other data is loaded; \

@@ -278,6 +278,8 @@ struct Collector<'a> {
     shards: Vec<Shards>,
     /// What is due when, as soon as the run has started, if its loop is open.
     due: Option<Due>,
+    /// The stage of the load in which the latest interval lay.
+    stage: usize,
 }
 
 /// What is due when in an open loop.
@@ -344,6 +346,7 @@ impl<'a> Collector<'a> {
             report: Report::new(options),
             shards: Vec::new(),
             due: None,
+            stage: 0,
         }
     }
 
@@ -427,7 +430,7 @@ impl<'a> Collector<'a> {
 
 impl Collector<'_> {
     /// Says what was due in an interval, and in which stage of the load it lies.
-    fn place(&self, second: &mut Second) -> usize {
+    fn place(&mut self, second: &mut Second) -> usize {
         let Some(due) = &self.due else { return 0 };
         let (start_ns, end_ns) = (second.start_ns, second.start_ns + second.length_ns);
         second.offered = match second.phase {
@@ -435,9 +438,10 @@ impl Collector<'_> {
             _ => Some(due.before(end_ns) - due.before(start_ns)),
         };
         // What is left to do at the end of the last stage still belongs to it.
-        let at_ns =
-            if second.phase == Phase::Drain { start_ns.saturating_sub(1) } else { start_ns };
-        due.stage_at(at_ns)
+        if second.phase != Phase::Drain {
+            self.stage = due.stage_at(start_ns);
+        }
+        self.stage
     }
 }
 

@@ -64,7 +64,7 @@ pub enum BoundedBy {
     Server,
     /// The generator could not tell.
     Generator,
-    /// The number of trials, the highest rate there is, or the user.
+    /// The number of trials, the highest rate there is, the user, or a trial that could not be made.
     Trials,
 }
 
@@ -144,12 +144,15 @@ impl Trial {
         let missed: Vec<&Goal> =
             goals.iter().filter(|goal| goal.missed_by(&report).is_some()).collect();
         let generator = limits(&missed, &report);
+        let mut missed: Vec<_> = missed.iter().filter_map(|goal| goal.missed_by(&report)).collect();
+        if missed.is_empty() && report.all.count == 0 {
+            missed.push("no request was measured".into());
+        }
         let verdict = match (missed.is_empty(), generator.is_empty()) {
             (true, _) => Verdict::Met,
             (false, true) => Verdict::Missed,
             (false, false) => Verdict::GeneratorLimited,
         };
-        let missed = missed.iter().filter_map(|goal| goal.missed_by(&report)).collect();
         Trial { rate, verdict, missed, generator, report }
     }
 
@@ -179,23 +182,24 @@ impl Trial {
     }
 }
 
-/// How the generator may be the reason that goals were missed.
+/// How the generator may be the reason that goals were missed. Nothing if the server has missed one.
 fn limits(missed: &[&Goal], report: &Report) -> Vec<String> {
     let generator = &report.generator;
-    let mut limits = Vec::new();
-    let missed: Vec<&&Goal> =
-        missed.iter().filter(|goal| goal.may_be_the_generators(report)).collect();
-    if missed.is_empty() {
-        return limits;
-    }
     let need = generator.threads.iter().map(|thread| thread.cpu + thread.waited);
     let need = need.fold(0.0, f64::max);
+    let (late, due) = (generator.late_sends, report.all.count + report.failed());
+    let was_too_late = |goal: &&Goal| late as f64 > goal.late_sends_allowed(due);
+    let is_excused = |goal: &&Goal| {
+        goal.may_be_the_generators(report) && (need > BUSY_SHARE || was_too_late(goal))
+    };
+    let mut limits = Vec::new();
+    if missed.is_empty() || !missed.iter().all(is_excused) {
+        return limits;
+    }
     if need > BUSY_SHARE {
         limits.push(format!("a thread of the generator needed {:.0} % of a core", need * 100.0));
     }
-    let due = report.all.count + report.failed();
-    let late = generator.late_sends;
-    if missed.iter().any(|goal| late as f64 > goal.late_sends_allowed(due)) {
+    if missed.iter().any(was_too_late) {
         limits.push(format!(
             "{} of {due} requests were sent more than {} late",
             late,
@@ -216,6 +220,8 @@ pub struct Outcome {
     pub rate: Option<f64>,
     /// What keeps it from being higher.
     pub bounded_by: BoundedBy,
+    /// Why the next trial could not be made, if that ended the search.
+    pub error: Option<String>,
     /// Each trial, in order.
     pub trials: Vec<Trial>,
 }
@@ -243,8 +249,9 @@ impl Outcome {
             }
             BoundedBy::Trials => "the search ended before it met a bound: the server may do more",
         };
-        match (self.rate, self.bounded_by) {
-            (None, BoundedBy::Server) => format!("{rate}\n"),
+        match (self.rate, self.bounded_by, &self.error) {
+            (.., Some(error)) => format!("{rate}\nthe next trial could not be made: {error}\n"),
+            (None, BoundedBy::Server, _) => format!("{rate}\n"),
             _ => format!("{rate}\n{bound}\n"),
         }
     }
@@ -266,7 +273,7 @@ impl Outcome {
 /// which does not count.
 ///
 /// # Errors
-/// If the options make no sense or a trial could not be made.
+/// If the options make no sense or the first trial could not be made.
 pub fn search(
     options: &Options,
     search: &SearchOptions,
@@ -281,12 +288,20 @@ pub fn search(
     let mut options = options.clone();
     options.late_after = late_after.unwrap_or(options.late_after).min(options.late_after);
     let mut bisection = Bisection::new(search.start, search.precision);
-    let mut trials = Vec::new();
+    let (mut trials, mut error) = (Vec::new(), None);
     while let Some(rate) = bisection.next() {
         if trials.len() >= search.trials_max as usize || is_stopped(&options) {
             break;
         }
-        let report = run(at_rate(&options, rate), &mut |_| {})?;
+        let report = match run(at_rate(&options, rate), &mut |_| {}) {
+            Ok(report) => report,
+            Err(first) if trials.is_empty() => return Err(first),
+            // The trial before may have been more than the server could stand.
+            Err(later) => {
+                error = Some(later.to_string());
+                break;
+            }
+        };
         if is_stopped(&options) {
             break;
         }
@@ -301,6 +316,7 @@ pub fn search(
         goals: goals.iter().map(ToString::to_string).collect(),
         rate: bisection.met,
         bounded_by: bisection.bounded_by(),
+        error,
         trials,
     })
 }

@@ -82,6 +82,8 @@ struct Shard {
     latencies: Histogram<u64>,
     failed: u64,
     last_done_ns: u64,
+    /// When the latest request was due that has succeeded.
+    last_due_ns: u64,
     /// Since when a request that has failed was due, if there was no success since.
     owed_since_ns: Option<u64>,
     gaps: Vec<Gap>,
@@ -103,6 +105,7 @@ impl Shards {
             latencies: histogram(),
             failed: 0,
             last_done_ns: start_ns,
+            last_due_ns: 0,
             owed_since_ns: None,
             gaps: Vec::new(),
             done_in_row: 0,
@@ -138,6 +141,7 @@ impl Shards {
             gap.since_ns = gap.since_ns.min(intended_ns.max(gap.served_ns));
         }
         shard.last_done_ns = shard.last_done_ns.max(now_ns);
+        shard.last_due_ns = shard.last_due_ns.max(intended_ns);
         shard.owed_since_ns = None;
     }
 
@@ -145,6 +149,17 @@ impl Shards {
     pub fn failed(&mut self, slot: u16, intended_ns: u64) {
         let Some(shard) = self.shard(slot) else { return };
         shard.failed += 1;
+        // That it times out is known long after the gap in which it was due.
+        let place = shard.gaps.partition_point(|gap| gap.again_ns <= intended_ns);
+        if let Some(gap) = shard.gaps.get_mut(place)
+            && gap.served_ns < intended_ns + UNAVAILABLE_NS_MIN
+        {
+            gap.since_ns = gap.since_ns.min(intended_ns.max(gap.served_ns));
+        }
+        // It was left with a former leader, and says nothing of the one that has served others.
+        if intended_ns + UNAVAILABLE_NS_MIN <= shard.last_due_ns {
+            return;
+        }
         let since_ns = intended_ns.max(shard.last_done_ns);
         shard.owed_since_ns = Some(shard.owed_since_ns.unwrap_or(since_ns).min(since_ns));
     }
@@ -354,6 +369,14 @@ mod tests {
         assert_eq!(windows(&[shards.clone()]), [(50, 401, true), (500, 900, false)]);
         let summaries = summarize(&[shards], 0);
         assert_eq!((summaries[0].failed, summaries[1].unavailable.len()), (3, 0));
+    }
+
+    #[test]
+    fn a_request_that_times_out_later_counts_for_the_gap_in_which_it_was_due_and_for_no_other() {
+        let mut shards = served(&[(0, 10), (400, 401), (2_000, 2_001)]);
+        shards.failed(SLOT, 50 * MS);
+        shards.end(5_050 * MS);
+        assert_eq!(windows(&[shards]), [(50, 401, true)]);
     }
 
     #[test]

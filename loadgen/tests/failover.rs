@@ -86,3 +86,40 @@ fn the_window_in_which_a_shard_served_nobody_is_in_the_report() {
     let page = loadgen::page(&[loadgen::Named { name: "run", report: &report }]);
     assert!(page.contains("8192–16383") && page.matches("<svg").count() == 4);
 }
+
+fn open_loop(cluster: &Cluster, duration_ms: u64, timeout_ms: u64) -> Options {
+    Options {
+        pacing: Pacing::Open { shape: Shape::Constant(100.0), arrivals: Arrivals::Constant },
+        requests: None,
+        duration: Some(Duration::from_millis(duration_ms)),
+        timeout: Duration::from_millis(timeout_ms),
+        interval: Duration::from_millis(100),
+        track_shards: true,
+        ..options(&cluster.servers[0], Mode::RespCluster)
+    }
+}
+
+/// Its connections have room for all requests of the run, and none times out before the end.
+#[test]
+fn the_window_of_a_leader_that_falls_silent_ends_when_another_leads() {
+    let cluster = Cluster::new(8192, None);
+    let report = run(open_loop(&cluster, 3_000, 3_500), &mut |_| {
+        cluster.is_second_silent.store(true, Ordering::Relaxed);
+        cluster.border.store(16_384, Ordering::Relaxed);
+    })
+    .expect("a report");
+    let windows = &report.shards[1].unavailable;
+    assert!(windows.first().is_some_and(|window| window.recovered), "{windows:?}");
+    let unanswered = format!("{} requests got no reply", report.failed());
+    assert!(report.warnings.iter().any(|text| text.starts_with(&unanswered)), "{report:?}");
+}
+
+/// Each map that the other server sends names the one that is gone.
+#[test]
+fn requests_for_a_shard_that_stays_down_time_out() {
+    let cluster = Cluster::new(8192, None);
+    let options = open_loop(&cluster, 3_000, 600);
+    let report = run(options, &mut |_| cluster.servers[1].kill()).expect("a report");
+    let errors = &report.errors;
+    assert!(errors.not_done - errors.unsent > errors.unsent, "{errors:?}");
+}

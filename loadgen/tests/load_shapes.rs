@@ -5,7 +5,7 @@ mod servers;
 use std::time::Duration;
 
 use loadgen::{Arrivals, Mode, Options, Pacing};
-use servers::{Act, Server, Store, measure, options, settled};
+use servers::{Act, Server, Store, is_probe, measure, options, settled};
 
 #[test]
 fn every_stage_and_every_row_offers_what_its_rate_says() {
@@ -79,4 +79,53 @@ fn a_generator_that_is_late_says_so() {
         serde_json::from_str(&report.to_json().expect("a text")).expect("JSON");
     assert_eq!(json["generator"]["is_bottleneck"], true);
     assert!(json["warnings"][0].as_str().is_some_and(|text| text.contains("late")));
+}
+
+fn silent_server() -> Server {
+    Server::new(|arguments| match is_probe(arguments) {
+        true => Act::Say(b"$-1\r\n".to_vec()),
+        false => Act::Ignore,
+    })
+}
+
+#[test]
+fn what_ends_after_the_run_belongs_to_its_last_stage_and_to_none_that_never_began() {
+    let server = silent_server();
+    let shape = "steps:100,200,300@200ms".parse().expect("a shape");
+    let report = measure(Options {
+        pacing: Pacing::Open { shape, arrivals: Arrivals::Constant },
+        duration: Some(Duration::from_millis(200)),
+        requests: None,
+        interval: Duration::from_millis(100),
+        timeout: Duration::from_millis(700),
+        ..options(&server, Mode::Resp)
+    });
+    assert_eq!(report.stages.len(), 1, "{:?}", report.stages);
+}
+
+#[test]
+fn a_pause_between_two_requests_is_no_stall_of_the_server() {
+    let store = Store::default();
+    let server = Server::new(move |arguments| Act::Say(store.reply(arguments)));
+    let report = measure(Options {
+        pacing: Pacing::Open { shape: loadgen::Shape::Constant(1.0), arrivals: Arrivals::Constant },
+        connections: 1,
+        requests: Some(3),
+        timeout: Duration::from_millis(250),
+        ..options(&server, Mode::Resp)
+    });
+    assert_eq!(settled(&report), 3);
+}
+
+#[test]
+fn no_more_requests_count_as_unsent_than_were_asked_for() {
+    let server = silent_server();
+    let report = measure(Options {
+        pacing: Pacing::Open { shape: loadgen::Shape::Constant(1e5), arrivals: Arrivals::Constant },
+        connections: 1,
+        requests: Some(5_000),
+        timeout: Duration::from_millis(200),
+        ..options(&server, Mode::Resp)
+    });
+    assert_eq!(settled(&report), 5_000);
 }

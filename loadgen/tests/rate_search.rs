@@ -94,6 +94,36 @@ fn a_goal_that_the_generator_misses_by_itself_is_not_the_servers_failure() {
     assert_eq!(outcome.rate, None);
 }
 
+#[test]
+fn refusals_are_the_servers_failure_also_where_the_generator_misses_another_goal() {
+    let requests = AtomicUsize::new(0);
+    let server = Server::new(move |_| match requests.fetch_add(1, Ordering::Relaxed) % 3 {
+        2 => Act::Say(b"-OOM no more\r\n".to_vec()),
+        _ => Act::Say(b"$-1\r\n".to_vec()),
+    });
+    let goals = vec!["p50=10ns".parse().expect("a goal")];
+    let wanted = SearchOptions { goals, ..goals_from(1000.0) };
+    let outcome = search(&short(&server), &wanted, &mut |_| {}).expect("an outcome");
+    assert_eq!(outcome.trials[0].verdict, Verdict::Missed);
+}
+
+#[test]
+fn a_trial_in_which_nothing_was_due_meets_no_goal() {
+    let (server, _) = server(&[true; 50]);
+    let options = Options { connections: 1, warmup: Duration::from_millis(200), ..short(&server) };
+    let outcome = search(&options, &goals_from(1.0), &mut |_| {}).expect("an outcome");
+    assert_eq!((outcome.trials[0].report.all.count, outcome.rate), (0, None));
+}
+
+#[test]
+fn a_search_whose_server_ends_keeps_what_it_has_found() {
+    let (server, _) = server(&[true; 50]);
+    let outcome = search(&short(&server), &goals(20), &mut |_| server.kill()).expect("an outcome");
+    assert_eq!(outcome.rate, Some(1000.0));
+    assert_eq!(outcome.bounded_by, BoundedBy::Trials);
+    assert!(outcome.render().contains("could not be made"), "{}", outcome.render());
+}
+
 fn goals_from(start: f64) -> SearchOptions {
     SearchOptions { start, ..goals(1) }
 }

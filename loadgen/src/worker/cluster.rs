@@ -1,11 +1,13 @@
 //! Starting operations where each key has an owner, and keeping up with who that is.
 
+use std::collections::{BTreeSet, VecDeque};
+
 use client::{Address, ClusterMap, Redirect, RedirectScope};
 
 use super::routes::{Endpoint, PARKED_MAX, find_or_add};
 use super::{CONNECT_NS_MAX, Worker};
 use crate::arrivals::Schedules;
-use crate::connection::{Flight, Purpose, State};
+use crate::connection::{Connection, Flight, Purpose, State};
 use crate::options::Pacing;
 use crate::record::Failure;
 use crate::wire::Wire;
@@ -56,7 +58,7 @@ impl<W: Wire> Worker<W> {
         }
     }
 
-    fn parked(&self) -> usize {
+    pub(super) fn parked(&self) -> usize {
         let homeless = self.routes.as_ref().map_or(0, |routes| routes.homeless.len());
         homeless + self.endpoints.iter().map(|endpoint| endpoint.parked.len()).sum::<usize>()
     }
@@ -249,22 +251,40 @@ impl<W: Wire> Worker<W> {
         self.sink.record.counts().maps += 1;
         routes.apply(&map, &mut self.endpoints);
         routes.map_wanted = map.slots_uncovered() > 0;
-        let mut waiting = std::mem::take(&mut routes.homeless);
-        for endpoint in self.endpoints.iter_mut() {
-            waiting.append(&mut endpoint.parked);
-        }
-        for connection in self.connections.iter_mut() {
-            waiting.append(&mut connection.waiting);
-        }
-        self.waiting = 0;
-        for flight in waiting {
-            self.route(flight, now_ns);
-        }
+        self.route_anew(now_ns);
         for endpoint in 0..self.endpoints.len() {
             if self.endpoints[endpoint].leads && self.endpoints[endpoint].connections.is_empty() {
                 self.add_pool(endpoint);
             }
         }
+    }
+
+    /// Routes all that waits by a new map. A queue that forms again where it was has waited as long
+    /// as before: maps come more often than requests time out.
+    fn route_anew(&mut self, now_ns: u64) {
+        let (mut waiting, mut waited_since_ns) = (VecDeque::new(), Vec::new());
+        for (queue, since_ns) in self.queues() {
+            waited_since_ns.push((!queue.is_empty()).then_some(*since_ns));
+            waiting.append(queue);
+        }
+        self.waiting = 0;
+        for flight in waiting {
+            self.route(flight, now_ns);
+        }
+        for ((_, since_ns), before_ns) in self.queues().zip(waited_since_ns) {
+            *since_ns = before_ns.unwrap_or(*since_ns);
+        }
+    }
+
+    /// All places where requests wait, and since when. Connections come last: routing adds some.
+    fn queues(&mut self) -> impl Iterator<Item = (&mut VecDeque<Flight>, &mut u64)> {
+        let homeless = self.routes.iter_mut();
+        let homeless = homeless.map(|routes| (&mut routes.homeless, &mut routes.homeless_since_ns));
+        let parked = self.endpoints.iter_mut();
+        let parked = parked.map(|endpoint| (&mut endpoint.parked, &mut endpoint.parked_since_ns));
+        let bound = self.connections.iter_mut();
+        let bound = bound.map(|to| (&mut to.waiting, &mut to.waiting_since_ns));
+        homeless.chain(parked).chain(bound)
     }
 
     /// Asks for the map if it is wanted, and gives up what has waited too long.
@@ -287,12 +307,25 @@ impl<W: Wire> Worker<W> {
             let out_of_reach = endpoint.leads && !endpoint.parked.is_empty();
             routes.map_wanted |= out_of_reach && waits_too_long_for_map(endpoint, now_ns);
         }
-        if !routes.map_wanted || now_ns < routes.map_asked_ns + MAP_INTERVAL_NS {
+        if now_ns < routes.map_asked_ns + MAP_INTERVAL_NS {
+            return;
+        }
+        // So may one that stands still, and it would not tell who has it.
+        let owes_for_long = |connection: &&Connection<W>| {
+            connection.in_flight() > 0
+                && now_ns.saturating_sub(connection.owes_since_ns()) > MAP_INTERVAL_NS
+        };
+        let silent = self.connections.iter().filter(owes_for_long);
+        let silent: BTreeSet<_> = silent.map(|connection| connection.endpoint).collect();
+        if !routes.map_wanted && silent.is_empty() {
             return;
         }
         let count = self.connections.len();
         let open = |index: &usize| self.connections[*index].state == State::Open;
-        let next = (1..=count).map(|step| (routes.map_turn + step) % count).find(open);
+        let in_turn = (1..=count).map(|step| (routes.map_turn + step) % count).filter(open);
+        let is_silent = |index: &usize| silent.contains(&self.connections[*index].endpoint);
+        let next =
+            in_turn.min_by_key(is_silent).filter(|next| routes.map_wanted || !is_silent(next));
         if let Some(index) = next {
             (routes.map_turn, routes.map_asked_ns) = (index, now_ns);
             // Wanted until an answer comes; the answer may be lost with its connection.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use client::ReadFrom;
 
+use super::routes::PARKED_MAX;
 use super::{Operations, Worker};
 use crate::arrivals::{Arrivals, Schedule, Schedules, Share as ScheduleShare};
 use crate::connection::{Flight, Purpose};
@@ -59,7 +60,20 @@ impl<W: Wire> Worker<W> {
             return self.next_replayed(replay);
         }
         let (start_ns, _) = self.schedules.as_ref()?.next()?;
-        (start_ns < self.times.end_ns && self.has_operations(start_ns)).then_some(start_ns)
+        let has_room = self.routes.is_none() || self.parked() < PARKED_MAX;
+        (start_ns < self.times.end_ns && has_room && self.has_operations(start_ns))
+            .then_some(start_ns)
+    }
+
+    /// Whether nothing is to be done before the next request of an open loop is due.
+    pub(super) fn waits_for_its_time(&self, now_ns: u64) -> bool {
+        let is_early = match (&self.operations, &self.schedules) {
+            (Operations::Replayed(replay), _) => {
+                replay.is_open() && replay.next_ns().is_some_and(|due_ns| due_ns > now_ns)
+            }
+            (_, schedules) => schedules.as_ref().is_some_and(|all| !all.owes_before(now_ns)),
+        };
+        self.sink.outstanding == 0 && is_early
     }
 
     /// The next operation, meant to start at `intended_ns`.

@@ -651,10 +651,12 @@ impl<W: Wire> Worker<W> {
         let Some(schedules) = &mut self.schedules else { return };
         // What was due in the warm-up and never sent is not part of the measurement.
         schedules.abandon_before(self.times.measure_ns.min(end_ns));
-        let requests_are_counted = matches!(self.operations, Operations::Drawn { left: Some(0) });
-        if !requests_are_counted {
-            self.sink.record.counts().unsent += schedules.abandon_before(end_ns);
-        }
+        let left = match self.operations {
+            Operations::Drawn { left: Some(0) } => return,
+            Operations::Drawn { left: Some(left) } => left,
+            _ => u64::MAX,
+        };
+        self.sink.record.counts().unsent += schedules.abandon_before(end_ns).min(left);
     }
 }
 

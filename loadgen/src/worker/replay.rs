@@ -51,13 +51,6 @@ impl<W: Wire> Worker<W> {
         matches!(self.operations, Operations::Replayed(_))
     }
 
-    /// Whether nothing is to be done before the next request of the trace is due.
-    pub(super) fn waits_for_its_time(&self, now_ns: u64) -> bool {
-        let Operations::Replayed(replay) = &self.operations else { return false };
-        let next_ns = replay.next_ns().filter(|_| replay.is_open());
-        self.sink.outstanding == 0 && next_ns.is_some_and(|due_ns| due_ns > now_ns)
-    }
-
     /// When the next request of the trace is due, unless so many wait that it is not taken.
     pub(super) fn next_replayed(&self, replay: &Replay) -> Option<u64> {
         let is_next = |due_ns: &u64| *due_ns < self.times.end_ns && self.waits() < WAITING_MAX;

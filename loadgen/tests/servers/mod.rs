@@ -294,6 +294,8 @@ pub struct Cluster {
     pub stores: Vec<Arc<Store>>,
     /// Slots below this belong to the first server.
     pub border: Arc<AtomicU64>,
+    /// The second server takes requests and says nothing, as one that is stopped.
+    pub is_second_silent: Arc<AtomicBool>,
 }
 
 impl Cluster {
@@ -306,11 +308,16 @@ impl Cluster {
             .collect();
         let border = Arc::new(AtomicU64::new(border));
         let stores: Vec<Arc<Store>> = (0..2).map(|_| Arc::default()).collect();
+        let is_second_silent = Arc::new(AtomicBool::new(false));
         let mut servers = Vec::new();
         for (index, listener) in listeners.into_iter().enumerate() {
             let (border, addresses) = (Arc::clone(&border), addresses.clone());
             let store = Arc::clone(&stores[index]);
+            let is_second_silent = Arc::clone(&is_second_silent);
             let script = move |arguments: &[Vec<u8>]| {
+                if index == 1 && is_second_silent.load(Ordering::Relaxed) {
+                    return Act::Ignore;
+                }
                 let now = border.load(Ordering::Relaxed);
                 if is(arguments, "CLUSTER") {
                     return Act::Say(slots(&addresses, map_border.unwrap_or(now)));
@@ -324,7 +331,7 @@ impl Cluster {
             };
             servers.push(Server::on(listener, Arc::new(script)));
         }
-        Cluster { servers, stores, border }
+        Cluster { servers, stores, border, is_second_silent }
     }
 
     pub fn seen(&self) -> [u64; 2] {
