@@ -1,4 +1,4 @@
-//! The disk of node 3 takes nothing for long, as when it is full, and the others go on.
+//! A disk takes nothing for long, as when it is full, and clients go on.
 
 use history::register::Input;
 use shards::contract::Durability;
@@ -6,7 +6,7 @@ use shards::ids::NodeId;
 
 use crate::laggards::{Load, Play};
 use crate::options::{MILLI, Options, SECOND};
-use crate::scenarios::{at, quiet};
+use crate::scenarios::{Stage, at, quiet, set};
 use crate::world::Loss;
 
 const STALL: u64 = 3 * SECOND;
@@ -45,4 +45,20 @@ fn answers_that_wait_for_an_installation_are_bounded() {
     let is_restored = play.stage.pass_until(5 * SECOND, |stage| stage.world.checkers.restores == 1);
     assert_eq!(is_restored, Ok(true));
     says_a_bounded_amount(play);
+}
+
+#[test]
+fn rounds_of_a_node_that_is_alone_do_not_wait_for_its_disk() {
+    let (cores, durability) = (vec![1], Durability::Fsync);
+    let mut stage =
+        Stage::settled(Options { cores, replicas: 1, durability, ..quiet() }).expect("settled");
+    let until = stage.world.now + STALL;
+    stage.world.seat_mut(at(1)).expect("it runs").disk_stalled_until = until;
+    stage.ask_anew(1, set("waits", None));
+    for _ in 0..100 {
+        stage.ask_anew(1, Input::Get);
+        stage.pass(2 * MILLI).expect("no violation");
+    }
+    let held = stage.world.seat(at(1)).expect("it runs").core.held();
+    assert_eq!(held.unwritten, 1);
 }

@@ -120,7 +120,9 @@ impl Replica {
         let has_promised = self.record_hard_state(journal);
         let must_persist = snapshot.is_some() || last_entry.is_some() || has_promised;
         let awaits_disk = self.awaits_disk && !defect::is(Defect::SkippedSync);
-        if !must_persist && self.held_messages.len() >= UNSENT_MESSAGES_MAX {
+        let has_nothing_to_hold = self.unpersisted > 0 && self.raw.raft.msgs.is_empty();
+        if !must_persist && (has_nothing_to_hold || self.held_messages.len() >= UNSENT_MESSAGES_MAX)
+        {
             self.raw.raft.msgs.clear();
         } else if awaits_disk && (must_persist || self.unpersisted > 0) {
             self.unpersisted += 1;
