@@ -111,7 +111,7 @@ impl Core {
         bytes_max: u64,
         outputs: &mut Outputs,
     ) -> Option<u64> {
-        let Some(replica) = self.replica_mut(shard).filter(|replica| !replica.is_quarantined())
+        let Some(replica) = self.replica_mut(shard).filter(|replica| !replica.has_damaged_store())
         else {
             return Some(0);
         };

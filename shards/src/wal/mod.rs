@@ -19,7 +19,8 @@
 //! What they held were values of clients, who could make them look like frames of a segment to
 //! come. So a frame counts only with the log's *watermark*, a random number that no client is told,
 //! unless it stands first in its file, where no value ever stood. A log that has none, zero, gets
-//! one with its next segment.
+//! one with its next segment. A program that knows no watermarks reads such a log; if it goes on
+//! with it, damage to the first frame of its last segment looks like a torn tail here.
 //!
 //! # What a crash may leave
 //!

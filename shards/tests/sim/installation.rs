@@ -162,7 +162,27 @@ fn damage_amid_an_installation_leaves_a_log_that_can_be_read() {
 #[cfg(feature = "defects")]
 #[test]
 fn a_recovery_from_a_damaged_store_leaves_a_log_that_can_be_read() {
-    let mut play = damaged(lose_the_others);
+    recovers_with_a_log_that_can_be_read(damaged(lose_the_others));
+}
+
+/// Node 3 starts again without an entry that it has acknowledged, and hears nobody.
+#[cfg(feature = "defects")]
+fn forget_an_entry(play: &mut Play) {
+    let before = acknowledged(&play.stage);
+    play.stage.ask_anew(1, crate::scenarios::set("forgotten", None));
+    wait_until(play, |stage| acknowledged(stage) > before);
+    play.stage.world.crash(NodeId(3), Loss::Memory);
+    let disk = &mut play.stage.world.process_mut(NodeId(3)).disk;
+    disk.log(at(3).core).expect("a log").forget_last();
+    play.stage.block(&[1, 2], &[3]);
+    play.stage.block(&[3], &[1, 2]);
+    play.stage.world.boot(NodeId(3));
+    play.stage.world.checkers.damaged.insert((SHARD, at(3)));
+    wait_until(play, |stage| stage.status(3).is_some());
+}
+
+#[cfg(feature = "defects")]
+fn recovers_with_a_log_that_can_be_read(mut play: Play) {
     recover(&mut play);
     play.stage.pass(SECOND).expect("no violation");
     restart_apart(&mut play);
@@ -172,25 +192,24 @@ fn a_recovery_from_a_damaged_store_leaves_a_log_that_can_be_read() {
 #[cfg(feature = "defects")]
 #[test]
 fn a_store_stays_damaged_when_its_log_turns_out_to_have_lost_its_end() {
-    let mut play = damaged(|play| {
-        let before = acknowledged(&play.stage);
-        play.stage.ask_anew(1, crate::scenarios::set("forgotten", None));
-        wait_until(play, |stage| acknowledged(stage) > before);
-        play.stage.world.crash(NodeId(3), Loss::Memory);
-        let disk = &mut play.stage.world.process_mut(NodeId(3)).disk;
-        disk.log(at(3).core).expect("a log").forget_last();
-        play.stage.block(&[1, 2], &[3]);
-        play.stage.block(&[3], &[1, 2]);
-        play.stage.world.boot(NodeId(3));
-        wait_until(play, |stage| stage.status(3).is_some());
-    });
+    let mut play = damaged(forget_an_entry);
     play.stage.world.heal();
     wait_until(&mut play, |stage| stage.world.checkers.quarantined == 2);
     lose_the_others(&mut play);
-    recover(&mut play);
+    recovers_with_a_log_that_can_be_read(play);
+}
+
+#[cfg(feature = "defects")]
+#[test]
+fn damage_is_found_in_a_replica_that_is_out_of_service_for_another_reason() {
+    let mut play = damaged(|play| {
+        forget_an_entry(play);
+        play.stage.world.heal();
+        wait_until(play, |stage| stage.world.checkers.quarantined == 1);
+        lose_the_others(play);
+    });
     play.stage.pass(SECOND).expect("no violation");
-    restart_apart(&mut play);
-    assert_eq!(play.stage.status(3).map(|status| status.keys), Some(16 * STORE_MEBIBYTES));
+    recovers_with_a_log_that_can_be_read(play);
 }
 
 fn epoch(stage: &Stage, node: u16) -> Option<u64> {

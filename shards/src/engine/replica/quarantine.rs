@@ -62,7 +62,7 @@ struct Asked {
 pub(super) struct Quarantine {
     /// What was found here, and when.
     found: Option<(Finding, Nanos)>,
-    /// Whether [`Finding::Damage`] is among all that was found: a worse finding mends no store.
+    /// Whether [`Finding::Damage`] is among all that was found: another finding mends no store.
     has_damaged_store: bool,
     /// At most one question per node of the shard.
     asked: Vec<Asked>,
@@ -71,13 +71,13 @@ pub(super) struct Quarantine {
 impl Replica {
     /// Takes it out of service. Says whether that is news.
     pub fn quarantine(&mut self, now: Nanos, finding: Finding, courier: &mut Courier<'_>) -> bool {
+        self.quarantine.has_damaged_store |= finding == Finding::Damage;
         let is_worse = matches!(finding, Finding::Forgotten { .. }) && !self.has_forgotten();
         if self.stopped.is_some() || self.quarantine.found.is_some() && !is_worse {
             return false;
         }
         let found_at = self.quarantined_at().unwrap_or(now);
         self.quarantine.found = Some((finding, found_at));
-        self.quarantine.has_damaged_store |= finding == Finding::Damage;
         courier.care.quarantined += 1;
         courier.event(Event::Quarantined(self.shard, finding));
         self.abandon_follower_reads(courier);
