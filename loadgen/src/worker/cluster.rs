@@ -292,17 +292,17 @@ impl<W: Wire> Worker<W> {
         let timeout_ns = self.options.timeout.as_nanos() as u64;
         let Some(routes) = &mut self.routes else { return };
         let waits_too_long = |since_ns: u64| now_ns.saturating_sub(since_ns) > timeout_ns;
-        if !routes.homeless.is_empty() && waits_too_long(routes.homeless_since_ns) {
-            for flight in routes.homeless.drain(..) {
+        // Of a queue that has not moved for so long, those go that were due before.
+        let mut give_up = |queue: &mut VecDeque<Flight>, since_ns: u64| {
+            while waits_too_long(since_ns)
+                && let Some(flight) = queue.pop_front_if(|first| waits_too_long(first.intended_ns))
+            {
                 self.sink.failed(flight, Failure::Lost(client::Class::NotDone));
             }
-        }
+        };
+        give_up(&mut routes.homeless, routes.homeless_since_ns);
         for endpoint in self.endpoints.iter_mut() {
-            if !endpoint.parked.is_empty() && waits_too_long(endpoint.parked_since_ns) {
-                for flight in endpoint.parked.drain(..) {
-                    self.sink.failed(flight, Failure::Lost(client::Class::NotDone));
-                }
-            }
+            give_up(&mut endpoint.parked, endpoint.parked_since_ns);
             // A server that leads but is out of reach may have lost its office.
             let out_of_reach = endpoint.leads && !endpoint.parked.is_empty();
             routes.map_wanted |= out_of_reach && waits_too_long_for_map(endpoint, now_ns);
