@@ -18,6 +18,10 @@ use super::time_limits::ProcessorDeadline;
 const INSTRUCTIONS_PER_LOOK: u32 = 16;
 /// Steps that the patterns of a run may take at worst: a tenth of a second.
 const PATTERN_STEPS_MAX: u64 = 50_000_000;
+/// Repetitions in one pattern. Lua's matcher calls itself for each, on the stack of the core.
+const REPETITIONS_MAX: u32 = 200;
+/// What it counts for that `gsub` puts a capture into a replacement, which may add no byte.
+const CAPTURE_STEPS: u64 = 4;
 
 /// What a run has left. The runs of a core share one, which each begins anew.
 #[derive(Clone, Debug, Default)]
@@ -52,12 +56,21 @@ impl Budget {
         self.deadline.borrow_mut().as_mut().is_some_and(ProcessorDeadline::has_passed)
     }
 
-    /// Charges for a search of `pattern`, which may be plain text, in one of so many bytes.
-    pub fn charge(&self, pattern: &[u8], is_plain: bool, text_len: usize) -> mlua::Result<()> {
+    /// Charges for a search of `pattern`, which may be plain text, in one of so many bytes, and for
+    /// putting `replacement` in every place.
+    pub fn charge(
+        &self,
+        pattern: &[u8],
+        is_plain: bool,
+        text_len: usize,
+        replacement: &[u8],
+    ) -> mlua::Result<()> {
         let steps = match is_plain {
             true => text_len as u64 * (1 + pattern.len() as u64 / 16),
             false => steps_at_worst(pattern, text_len),
         };
+        let captures = replacement.iter().filter(|&&byte| byte == b'%').count() as u64;
+        let steps = steps.saturating_add((text_len as u64 + 1) * captures * CAPTURE_STEPS);
         let steps = self.pattern_steps.get().saturating_add(steps);
         self.pattern_steps.set(steps);
         match steps <= PATTERN_STEPS_MAX {
@@ -97,6 +110,9 @@ fn steps_at_worst(pattern: &[u8], text_len: usize) -> u64 {
             repeated += 1;
             tried_anew = repeated;
         }
+    }
+    if repeated > REPETITIONS_MAX {
+        return u64::MAX;
     }
     let exponent = tried_anew.max(1) + u32::from(!is_anchored && tried_anew > 0);
     let class_bytes = 1 + pattern.len() as u64 / 16;

@@ -109,8 +109,8 @@ impl Scripts {
         let lua = &machine.lua;
         let reply = lua.scope(|scope| {
             let invoke = move |lua: &Lua, words: Variadic<Value>| match request_of(&words) {
-                Some(request) => to_lua(lua, &call(&request)),
-                None => error_table(lua, WRONG_WORDS),
+                Ok(request) => to_lua(lua, &call(&request)),
+                Err(text) => error_table(lua, text),
             };
             // Under a limit every value is made by a protected call of its own.
             lua.set_memory_limit(if given.is_small() { 0 } else { MEMORY_BYTES_MAX })?;
@@ -178,6 +178,7 @@ impl Scripts {
 }
 
 const USUAL_REQUEST_BYTES: usize = 256;
+const LONG_WORDS: &str = "ERR the arguments of this call are too long together";
 const WRONG_WORDS: &str = "ERR Lua redis lib command arguments must be strings or integers";
 
 impl Machine {
@@ -209,10 +210,12 @@ impl Machine {
         let sha1hex = |_: &Lua, text: mlua::LuaString| Ok(digest_of(&text.as_bytes()).to_string());
         host.set("sha1hex", lua.create_function(sha1hex)?)?;
         let charged = budget.clone();
-        let charge = move |_: &Lua, search: (mlua::LuaString, mlua::LuaString, bool)| {
-            let (text, pattern, is_plain) = search;
-            charged.charge(&pattern.as_bytes(), is_plain, text.as_bytes().len())
-        };
+        let charge =
+            move |_: &Lua, search: (mlua::LuaString, mlua::LuaString, bool, mlua::LuaString)| {
+                let (text, pattern, is_plain, replacement) = search;
+                let text_len = text.as_bytes().len();
+                charged.charge(&pattern.as_bytes(), is_plain, text_len, &replacement.as_bytes())
+            };
         host.set("charge", lua.create_function(charge)?)?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=prelude");
         let (world, guard) = prelude.call(host)?;
@@ -230,8 +233,8 @@ fn strings(lua: &Lua, texts: &[&[u8]]) -> mlua::Result<mlua::Table> {
     Ok(table)
 }
 
-/// The request in RESP that the words of `redis.call` make.
-fn request_of(words: &[Value]) -> Option<Vec<u8>> {
+/// The request in RESP that the words of `redis.call` make, or the text of an error.
+fn request_of(words: &[Value]) -> Result<Vec<u8>, &'static str> {
     let mut request = Vec::with_capacity(USUAL_REQUEST_BYTES);
     encode::array(&mut request, words.len());
     for word in words {
@@ -239,10 +242,14 @@ fn request_of(words: &[Value]) -> Option<Vec<u8>> {
             Value::String(text) => encode::bulk(&mut request, &text.as_bytes()),
             Value::Integer(number) => encode::bulk(&mut request, number.to_string().as_bytes()),
             Value::Number(number) => encode::bulk(&mut request, number.to_string().as_bytes()),
-            _ => return None,
+            _ => return Err(WRONG_WORDS),
+        }
+        // Lua keeps a string once, however often it is named.
+        if request.len() > MEMORY_BYTES_MAX {
+            return Err(LONG_WORDS);
         }
     }
-    (!words.is_empty()).then_some(request)
+    if words.is_empty() { Err(WRONG_WORDS) } else { Ok(request) }
 }
 
 /// What a script was ended with, as the text of an error reply.

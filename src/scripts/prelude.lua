@@ -30,6 +30,14 @@ for _, name in ipairs({ "remove", "sort", "foreachi" }) do
   end
 end
 
+-- One comparison may take milliseconds, so each is an instruction of Lua.
+local sort = table.sort
+local function is_less(left, right) return left < right end
+function table.sort(list, order)
+  if type(order) ~= "function" then return sort(list, order == nil and is_less or order) end
+  return sort(list, function(left, right) return (order(left, right)) end)
+end
+
 local insert, select = table.insert, select
 function table.insert(list, ...)
   -- Of what scripts have, it alone adds to a table without asking its metatable.
@@ -55,7 +63,8 @@ for _, name in ipairs({ "find", "match", "gmatch", "gfind", "gsub" }) do
   local search = string[name]
   string[name] = function(text, pattern, ...)
     local is_plain = name == "find" and select(2, ...)
-    host.charge(text, pattern, is_plain and true or false)
+    local replacement = name == "gsub" and type((...)) == "string" and (...) or ""
+    host.charge(text, pattern, is_plain and true or false, replacement)
     return search(text, pattern, ...)
   end
 end

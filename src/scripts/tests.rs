@@ -26,6 +26,8 @@ fn values_change_between_lua_and_resp_as_in_redis() {
         ("return string.rep('', 2147483647)", "$0  "),
         ("local t = {} table.insert(t, 2) table.insert(t, 1, 1) return t", "*2 :1 :2 "),
         ("local t = {3, 1, 2} table.sort(t) return {table.remove(t, 1), t}", "*2 :1 *2 :2 :3 "),
+        ("local t = {1, 2} table.sort(t, function(a, b) return a > b end) return t", "*2 :2 :1 "),
+        ("return (('a=b'):gsub('(%w)=(%w)', '%2=%1'))", "$3 b=a "),
         ("return {xpcall(function() return 2, 3 end, error)}", "*3 :1 :2 :3 "),
         ("return {xpcall(function() error('a', 0) end, string.upper)}", "*2 $-1 $1 A "),
         ("ARGV = {7} return ARGV", "*1 :7 "),
@@ -97,6 +99,13 @@ fn a_script_that_fails_says_why_in_one_line_with_a_code() {
         ("return string.find(('('):rep(4e5), '%b()')", "ERR this pattern may take too long"),
         ("return (('a'):rep(1e6)):find(('a'):rep(5e5) .. 'b', 1, true)", "this pattern may take"),
         ("return string.gfind(('a'):rep(1e5), '.-x')", "ERR this pattern may take too long"),
+        ("return string.find('', ('a*'):rep(2e5))", "ERR this pattern may take too long"),
+        ("return (('a'):rep(1e6):gsub('', ('%0'):rep(1e6)))", "ERR this pattern may take too long"),
+        (
+            "local s = ('x'):rep(1e3):rep(1e3) local t = {} for i = 1, 100 do t[i] = s end \
+             return redis.call('x', ':1\\r\\n', unpack(t))",
+            "ERR the arguments of this call are too long",
+        ),
         ("table.insert({}, -5e6, 1)", "ERR this list is too long"),
         ("table.insert({}, 2 ^ 32 - 5e6, 1)", "ERR this list is too long"),
         ("local t = {} for i = 23, 0, -1 do t[2 ^ i] = 1 end table.remove(t, 1)", "is too long"),
@@ -118,6 +127,7 @@ fn a_script_that_never_ends_is_ended_and_the_next_one_runs() {
         "while true do pcall(function() while true do end end) end",
         "while true do redis.pcall('x', ':1\\r\\n') end",
         "while true do local s = ('x'):rep(1e6) end",
+        "local s, t = ('x'):rep(1e3):rep(1e4), {} for i = 1, 500 do t[i] = s end table.sort(t)",
     ] {
         scripts.time_limits = TimeLimits::default();
         let error = run(&mut scripts, text).expect_err(text);
