@@ -430,11 +430,12 @@ pub fn is_encoded_transaction(encoded: &[u8]) -> bool {
 }
 
 /// Whether `encoded`, which is an encoded command, changes a list where it first has to look for an
-/// element.
+/// element, or gives a key the value of another, which may be long.
 #[inline]
-pub fn is_encoded_search(encoded: &[u8]) -> bool {
-    encoded.first() == Some(&CHANGE)
-        && matches!(Command::decode(encoded), Ok((Command { operation, .. }, _))
+pub fn is_encoded_costly(encoded: &[u8]) -> bool {
+    encoded.first() == Some(&TAKE_OVER)
+        || encoded.first() == Some(&CHANGE)
+            && matches!(Command::decode(encoded), Ok((Command { operation, .. }, _))
             if matches!(operation, Operation::Change { call } if Call::passes_by_all(call)))
 }
 

@@ -17,7 +17,7 @@
 //! fail half way. Damage is not looked for here: logs and links have checksums of their own.
 
 use crate::command::{
-    COMMAND_HEAD_BYTES_MAX, Command, DecodeError, is_encoded_read, is_encoded_search,
+    COMMAND_HEAD_BYTES_MAX, Command, DecodeError, is_encoded_costly, is_encoded_read,
     is_encoded_transaction,
 };
 use crate::headroom::HeadroomBuffer;
@@ -31,9 +31,9 @@ pub const ENTRY_COMMANDS_MAX: usize = Version::ORDINALS;
 /// Encoded commands in one entry, in bytes, at most. A single command may be longer.
 pub const ENTRY_BYTES_MAX: usize = 1 << 20;
 
-/// Commands in one entry that look for elements of lists, at most. Each may take a millisecond or
-/// more, and a core hears nobody before it has applied the whole entry.
-pub const ENTRY_SEARCHES_MAX: usize = 8;
+/// Commands in one entry that look for elements of lists, or rename or copy a value, at most. Each
+/// may take a millisecond or more, and a core hears nobody before it has applied the whole entry.
+pub const ENTRY_COSTLY_MAX: usize = 8;
 
 /// Touches in one entry, at most.
 pub const ENTRY_TOUCHES_MAX: usize = 512;
@@ -84,8 +84,8 @@ pub struct EntryBuilder {
     /// The entry as it will be, with the header left blank; empty before the first command.
     bytes: HeadroomBuffer,
     commands: usize,
-    /// Those that change collections.
-    searches: usize,
+    /// Those that count against [`ENTRY_COSTLY_MAX`].
+    costly: usize,
     /// Bytes reserved with the first command.
     reserved: usize,
 }
@@ -125,7 +125,7 @@ impl EntryBuilder {
 
     fn of_one_write(bytes: HeadroomBuffer) -> Self {
         debug_assert!(is_one_write(&bytes[COMMANDS_START..]), "not a write command");
-        EntryBuilder { bytes, commands: 1, searches: 0, reserved: 0 }
+        EntryBuilder { bytes, commands: 1, costly: 0, reserved: 0 }
     }
 
     /// The commands gathered, one behind the other.
@@ -152,7 +152,7 @@ impl EntryBuilder {
     #[inline]
     pub fn has_room_for(&self, encoded: &[u8]) -> bool {
         let is_one_too_many = is_encoded_transaction(encoded)
-            || (self.searches >= ENTRY_SEARCHES_MAX && is_encoded_search(encoded));
+            || (self.costly >= ENTRY_COSTLY_MAX && is_encoded_costly(encoded));
         self.is_empty() || (!self.is_full_with(encoded.len()) && !is_one_too_many)
     }
 
@@ -198,7 +198,7 @@ impl EntryBuilder {
         }
         self.bytes.buffer_mut().extend_from_slice(encoded);
         self.commands += 1;
-        self.searches += usize::from(is_encoded_search(encoded));
+        self.costly += usize::from(is_encoded_costly(encoded));
     }
 
     /// The entry with this opening, whose touches are at most [`ENTRY_TOUCHES_MAX`]; the builder is
@@ -207,7 +207,7 @@ impl EntryBuilder {
         let Opening { stamp, touches, key_secret } = opening;
         let mut bytes = std::mem::take(&mut self.bytes);
         let commands = std::mem::take(&mut self.commands);
-        self.searches = 0;
+        self.costly = 0;
         if commands == 0 {
             bytes.buffer_mut().resize(HEADER_BYTES, 0);
         }
@@ -445,8 +445,11 @@ mod tests {
         let call = b"\x41\x01\0\0\0\x02m";
         let change = encoded(&Command { key: b"list", operation: Operation::Change { call } });
         let mut builder = EntryBuilder::new();
-        (0..ENTRY_SEARCHES_MAX).for_each(|_| builder.push(&change));
+        (0..ENTRY_COSTLY_MAX).for_each(|_| builder.push(&change));
         assert!(!builder.has_room_for(&change));
+        let how = crate::command::TakeOver { removes: true, only_if_absent: false };
+        let rename = Command { key: b"new", operation: Operation::TakeOver { from: b"old", how } };
+        assert!(!builder.has_room_for(&encoded(&rename)));
         builder.push(&encoded(&set(b"key", b"value")));
         builder.finish(Opening::default());
         assert!(builder.has_room_for(&change));

@@ -16,6 +16,8 @@
 //!   version, that nothing else has.
 //! - What it consists of is checked when it is decoded: applying it cannot fail half way.
 
+use std::collections::BTreeMap;
+
 use crate::collections::Call;
 use crate::command::{Command, DecodeError, Operation, VALUE_BYTES_MAX, is_encoded_transaction};
 use crate::ids::Version;
@@ -23,11 +25,15 @@ use crate::reader::Reader;
 use crate::reply::{Reply, Status, Token};
 use crate::reply_item::ReplyItem;
 use crate::store::{Answer, Outcome};
+use crate::strings::Alteration;
 
 /// Commands in one transaction, at most: as many as an entry has ordinals.
 pub const TRANSACTION_COMMANDS_MAX: usize = Version::ORDINALS;
 /// Bytes of the encoded commands together, at most.
 pub const TRANSACTION_BYTES_MAX: usize = 4 << 20;
+/// Bytes that short commands of a transaction may add to a store, which evicts nothing before its
+/// end. See [`may_grow_too_much`].
+pub const GROWTH_BYTES_MAX: usize = 256 << 20;
 
 /// The key of a transaction behind which the leader keeps all writes back, until the core that
 /// sent it sends a [`RELEASE`]. It does so for a short time at most, and may not do it at all. To a
@@ -49,6 +55,37 @@ pub fn without_effect() -> Vec<u8> {
 pub fn together(commands: &[u8]) -> Option<Operation<'_>> {
     let is_sound = commands.len() <= TRANSACTION_BYTES_MAX && check(commands).is_ok();
     is_sound.then_some(Operation::Transaction { commands })
+}
+
+/// Whether these encoded commands may add more than [`GROWTH_BYTES_MAX`] beyond their own bytes: by
+/// writing far behind the end of strings, or by copying values of up to `value_bytes_max`. Every
+/// replica would allocate that at once, and again whenever it reads its log.
+pub fn may_grow_too_much(mut commands: &[u8], value_bytes_max: usize) -> bool {
+    let (mut lengths, mut moved_bytes) = (BTreeMap::new(), 0);
+    while let Ok((command, length)) = Command::decode(commands) {
+        commands = &commands[length..];
+        let end_bytes = match command.operation {
+            Operation::Overwrite { offset, .. } => offset as usize,
+            Operation::SetBit { offset, .. } => offset as usize / 8,
+            Operation::Alter { alteration } => match Alteration::decode(alteration) {
+                Some(Alteration::Fields(steps)) => steps.end_bytes(),
+                _ => continue,
+            },
+            // The string stays under another name, and its former one can grow anew.
+            Operation::TakeOver { from, how } if how.removes => {
+                moved_bytes += lengths.remove(from).unwrap_or(0);
+                continue;
+            }
+            Operation::TakeOver { .. } => {
+                moved_bytes += value_bytes_max;
+                continue;
+            }
+            _ => continue,
+        };
+        let longest: &mut usize = lengths.entry(command.key).or_default();
+        *longest = end_bytes.min(value_bytes_max).max(*longest);
+    }
+    moved_bytes + lengths.values().sum::<usize>() > GROWTH_BYTES_MAX
 }
 
 /// Checks the encoded commands of a transaction, and returns how many there are.

@@ -4,8 +4,20 @@
 //! Where a `*` has to take more, only the last one is tried again: earlier ones could not do
 //! better. So no pattern takes longer than its length times that of the key.
 
+/// Bytes of patterns that may be passed once more for the names of one reply: some tens of
+/// milliseconds, in which the core hears nobody.
+pub const RETRIED_BYTES_MAX: usize = 16 << 20;
+/// The error of who asks for more.
+pub const TAKES_TOO_LONG: &str = "ERR this pattern takes too long with names of this length";
+
 /// Whether `pattern` matches the whole of `text`.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
+    matches_within(pattern, text, &mut { usize::MAX }) == Some(true)
+}
+
+/// The same, unless more than `left_bytes` of the pattern have to be passed again. They are counted
+/// down.
+pub fn matches_within(pattern: &[u8], text: &[u8], left_bytes: &mut usize) -> Option<bool> {
     let (mut pattern_at, mut text_at) = (0, 0);
     // Behind the last star, and how much of the text it has taken.
     let mut retry = None;
@@ -17,8 +29,8 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
             continue;
         }
         let step = match text.get(text_at) {
-            None if rest.is_empty() => return true,
-            None => return false,
+            None if rest.is_empty() => return Some(true),
+            None => return Some(false),
             Some(&byte) => one(rest, byte),
         };
         match (step, &mut retry) {
@@ -27,10 +39,13 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
                 text_at += 1;
             }
             (None, Some((behind, taken))) => {
+                // A class is passed as a whole, also where it does not match.
+                let class_bytes = if rest.first() == Some(&b'[') { rest.len() } else { 0 };
+                *left_bytes = left_bytes.checked_sub(pattern_at - *behind + class_bytes)?;
                 *taken += 1;
                 (pattern_at, text_at) = (*behind, *taken);
             }
-            (None, None) => return false,
+            (None, None) => return Some(false),
         }
     }
 }
@@ -102,6 +117,15 @@ mod tests {
                 assert!(!matches(pattern.as_bytes(), text.as_bytes()), "{pattern} {text}");
             }
         }
+    }
+
+    #[test]
+    fn only_what_is_passed_again_counts_against_a_limit() {
+        let (text, mut left_bytes) = ([b'a'; 100_000], 1_000_000);
+        assert_eq!(matches_within(b"*b", &text, &mut 0), Some(false));
+        assert_eq!(matches_within(b"*aab", &text, &mut left_bytes), Some(false));
+        let pattern = format!("*{}b", "a".repeat(1_000));
+        assert_eq!(matches_within(pattern.as_bytes(), &text, &mut left_bytes), None);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use shards::reply::{Reply, Status};
 use shards::store::{SCANNED_KEYS_MAX, scanned_keys};
 
 use crate::cluster_map::{ClusterMap, Ownership};
-use crate::commands::glob::matches;
+use crate::commands::glob::{RETRIED_BYTES_MAX, TAKES_TOO_LONG, matches_within};
 use crate::commands::render::{Shape, type_name};
 use crate::commands::{Execution, errors};
 use crate::session::context::{BufferPool, SessionContext};
@@ -131,7 +131,7 @@ enum Progress {
     /// The next shard is to be asked.
     Due,
     Asked,
-    Failed(Status),
+    Failed(&'static str),
     Answered,
 }
 
@@ -169,9 +169,7 @@ impl Scan {
     fn answer(&mut self, replies: &mut ReplyQueue, buffers: &mut BufferPool) {
         let mut out = Vec::with_capacity(self.found.len() + 64);
         match (self.progress, self.extent) {
-            (Progress::Failed(status), _) => {
-                encode::error(&mut out, errors::of_status(status).as_bytes());
-            }
+            (Progress::Failed(text), _) => encode::error(&mut out, text.as_bytes()),
             (_, Extent::All) if self.place.is_some() => {
                 encode::error(&mut out, b"ERR more than 32 MiB of keys match: use SCAN");
             }
@@ -241,13 +239,18 @@ impl Errand for Scan {
         let Some((shard, _)) = self.place else { return };
         replies.settle(shard, false);
         if reply.status != Status::Ok {
-            self.progress = Progress::Failed(reply.status);
+            self.progress = Progress::Failed(errors::of_status(reply.status));
             return;
         }
+        let mut left_bytes = RETRIED_BYTES_MAX;
         for (kind, key) in scanned_keys(value.unwrap_or_default()) {
             self.passed += 1;
             let is_wanted = |name: &Vec<u8>| name == type_name(kind).as_bytes();
-            if self.type_name.as_ref().is_none_or(is_wanted) && matches(&self.pattern, key) {
+            let Some(matches) = matches_within(&self.pattern, key, &mut left_bytes) else {
+                self.progress = Progress::Failed(TAKES_TOO_LONG);
+                return;
+            };
+            if matches && self.type_name.as_ref().is_none_or(is_wanted) {
                 encode::bulk(&mut self.found, key);
                 self.found_count += 1;
             }

@@ -22,7 +22,9 @@ use proto::slot;
 use shards::command::{Command, Operation};
 use shards::ids::ShardId;
 use shards::reply::{Reply, Status, Token};
-use shards::transaction::{TRANSACTION_BYTES_MAX, TRANSACTION_COMMANDS_MAX, answers, together};
+use shards::transaction::{
+    TRANSACTION_BYTES_MAX, TRANSACTION_COMMANDS_MAX, answers, may_grow_too_much, together,
+};
 
 use crate::commands::aside::Aside;
 use crate::commands::render::Shape;
@@ -239,6 +241,10 @@ pub(super) fn execute(execution: &mut Execution<'_, '_>, _: Arguments<'_>) {
     let is_sound = groups.values().all(|(commands, _)| together(commands).is_some());
     if !is_sound || aside.has_errand() {
         return execution.error(errors::TRANSACTION_TOO_LARGE);
+    }
+    let value_bytes_max = execution.context.facts.value_bytes_max;
+    if groups.values().any(|(commands, _)| may_grow_too_much(commands, value_bytes_max)) {
+        return execution.error(errors::TRANSACTION_GROWS_TOO_MUCH);
     }
     let calls = aside.take_calls();
     if groups.is_empty() && calls.is_empty() {

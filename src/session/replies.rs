@@ -26,7 +26,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use proto::limits::OUTPUT_BYTES_MAX;
-use shards::collections::{Call, Kind};
+use shards::collections::{Call, Kind, answer_bytes};
 use shards::command::{Command, Operation};
 use shards::headroom::HeadroomBuffer;
 use shards::ids::ShardId;
@@ -471,7 +471,7 @@ impl ReplyQueue {
                 } else {
                     let (shard, is_write) = (slot.shard, slot.is_write);
                     if slot.question_weight > 0 {
-                        let bytes = value.map_or(0, <[u8]>::len);
+                        let bytes = answer_bytes(reply.status, value);
                         self.questions.settle(slot.question_weight, bytes);
                     }
                     self.settle(shard, is_write);

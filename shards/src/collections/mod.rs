@@ -263,6 +263,11 @@ fn pick(call: &Call<'_>, packed: Packed<'_>, answer: &mut Vec<u8>) -> Result<(),
 /// are no longer than the value.
 pub const ANSWER_BYTES_MAX: usize = 4 << 20;
 
+/// Bytes that were put together for the outcome of a read, also if they were given up as too many.
+pub fn answer_bytes(status: Status, value: Option<&[u8]>) -> usize {
+    if status == Status::Overflow { ANSWER_BYTES_MAX } else { value.map_or(0, <[u8]>::len) }
+}
+
 fn check_length(answer: &[u8]) -> Result<(), Status> {
     if answer.len() > ANSWER_BYTES_MAX { Err(Status::Overflow) } else { Ok(()) }
 }

@@ -87,6 +87,7 @@ impl Store {
         if self.is_too_large(target.key, length) {
             return self.refuse(target, Status::TooLarge, OldValue::Drop);
         }
+        self.rewritten_bytes += (length - old.len()) as u64;
         if let Some(entry) = target.found.filter(|&entry| self.entries.has_block(entry)) {
             return self.patch_block(target, entry, pieces);
         }

@@ -27,7 +27,7 @@ use super::{
     Answer, DEADLINE_MAX, Lookup, Outcome, ReadOutcome, SHARD_BYTES_MAX, Store, accounted_bytes,
     point, time_left,
 };
-use crate::collections::Kind;
+use crate::collections::{Kind, answer_bytes};
 use crate::command::{
     Command, End, ExpireCondition, Expiry, Operation, SetCondition, VALUE_BYTES_MAX,
 };
@@ -232,7 +232,7 @@ impl Store {
             } else if answer == Answer::Wanted
                 && let ReadOutcome::Done(outcome) = self.read(&command, stamp)
             {
-                answered += outcome.value.map_or(0, <[u8]>::len);
+                answered += answer_bytes(outcome.status, outcome.value);
                 answers.push(&outcome, answer);
             }
             version = Version(version.0 + 1);

@@ -182,6 +182,12 @@ impl<'a> Steps<'a> {
         self.iter().any(|step| step.written().is_some())
     }
 
+    /// Bytes that a string has at least when they are done.
+    pub fn end_bytes(self) -> usize {
+        let ends = self.iter().filter_map(Step::written).map(|field| field.bytes().end);
+        ends.max().unwrap_or(0)
+    }
+
     pub(super) fn bytes(self) -> &'a [u8] {
         self.0.as_flattened()
     }

@@ -6,7 +6,7 @@ use shards::reply::{Reply, Status};
 
 use crate::commands::errors;
 use crate::commands::geography::PlaceForm;
-use crate::commands::glob::matches;
+use crate::commands::glob::{RETRIED_BYTES_MAX, TAKES_TOO_LONG, matches_within};
 use crate::commands::streams::StreamForm;
 
 const NO_ROOM: &str = "ERR the collection would need more memory than its shard has";
@@ -234,7 +234,7 @@ fn score(element: Option<&[u8]>, version: Version, out: &mut Vec<u8>) {
 }
 
 fn scanned(kind: Kind, cursor: u64, elements: Elements<'_>, pattern: &[u8], out: &mut Vec<u8>) {
-    let (mut found, mut count) = (Vec::new(), 0);
+    let (mut found, mut count, mut left_bytes) = (Vec::new(), 0, RETRIED_BYTES_MAX);
     let mut elements = elements.flatten();
     while let Some(element) = elements.next() {
         let (name, score) = match kind {
@@ -245,8 +245,10 @@ fn scanned(kind: Kind, cursor: u64, elements: Elements<'_>, pattern: &[u8], out:
             _ => (element, None),
         };
         let value = if kind == Kind::Hash { elements.next() } else { None };
-        if !matches(pattern, name) {
-            continue;
+        match matches_within(pattern, name, &mut left_bytes) {
+            Some(true) => {}
+            Some(false) => continue,
+            None => return encode::error(out, TAKES_TOO_LONG.as_bytes()),
         }
         encode::bulk(&mut found, name);
         count += 1;

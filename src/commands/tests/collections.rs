@@ -122,3 +122,14 @@ fn sorted_sets_are_combined_with_weights() {
         ],
     );
 }
+
+#[test]
+fn a_pattern_that_would_keep_the_core_for_seconds_is_refused() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    let (name, pattern) = (vec![b'a'; 60_000], format!("*{}b", "a".repeat(1_000)));
+    rig.request(&[b"SADD", &name, &name]);
+    let pattern = pattern.as_bytes();
+    for request in [&[b"SSCAN", &name[..], b"0", b"MATCH", pattern][..], &[b"KEYS", pattern]] {
+        assert!(rig.request(request).starts_with("-ERR this pattern takes too long"));
+    }
+}

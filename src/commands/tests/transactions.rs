@@ -302,3 +302,25 @@ fn a_transaction_with_a_script_is_carried_out_as_a_whole_or_not_at_all() {
         ],
     );
 }
+
+#[test]
+fn short_commands_that_could_take_gigabytes_together_are_refused() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.facts.value_bytes_max = 1 << 20;
+    for (command, is_refused) in [
+        ("SETBIT {k}# 8388607 1", true),
+        ("SETRANGE {k}# 1048570 x", true),
+        ("BITFIELD {k}# SET u8 8388000 1", true),
+        ("COPY {k}a {k}#", true),
+        ("SETBIT {k}a 8388607 1\r\nRENAME {k}a {k}#", true),
+        ("SETBIT {k}a 8388# 1", false),
+        ("SETBIT {k}# 100000 1", false),
+        ("RENAME {k}b {k}#", false),
+    ] {
+        let commands = (100..400).map(|number| command.replace('#', &number.to_string()) + "\r\n");
+        rig.feed(format!("MULTI\r\n{}EXEC\r\n", commands.collect::<String>()).as_bytes());
+        let is_sent = !rig.requests.is_empty();
+        let output = text(&rig.exchange(b""));
+        assert_eq!((output.contains("256 MiB"), is_sent), (is_refused, !is_refused), "{command}");
+    }
+}

@@ -1,6 +1,7 @@
 //! Transactions: their commands one after the other, or none of them.
 
 use super::{Random, Seen, settings};
+use crate::collections::{Action, Call, Kind, push_element};
 use crate::command::{
     Command, End, ExpireCondition, Expiry, Operation, SetCondition, VALUE_BYTES_MAX,
 };
@@ -166,6 +167,21 @@ fn values_that_are_too_long_together_are_left_out_of_the_answers() {
     let statuses: Vec<_> = seen.iter().map(|seen| seen.status).collect();
     assert_eq!(status, Status::Ok);
     assert_eq!(statuses, [[Status::Ok; 3], [Status::AnswersTooLong; 3]].concat());
+}
+
+#[test]
+fn reads_that_are_given_up_as_too_long_count_as_answers() {
+    let mut store = Store::new(settings(1 << 30));
+    store.begin_entry(Opening::at(Millis(1)));
+    let (mut add, mut pick) = (Vec::new(), Vec::new());
+    Call::new(Kind::Set, Action::Put).encode(&mut add);
+    push_element(&mut add, &[1; 100]);
+    Call { numbers: [-5_000_000, 1], ..Call::new(Kind::Set, Action::Pick) }.encode(&mut pick);
+    transact(&mut store, 1, &[command("s", Operation::Change { call: &add })]);
+    let pick = command("s", Operation::Ask { call: &pick, peek: true });
+    let (_, seen) = transact(&mut store, 2, &[pick; 20]);
+    let statuses = [seen[0].status, seen[19].status];
+    assert_eq!(statuses, [Status::Overflow, Status::AnswersTooLong]);
 }
 
 #[test]
