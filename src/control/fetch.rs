@@ -18,6 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+use super::proof::{CHALLENGE_FIELD, PROOF_FIELD, Statement};
 use crate::config::NodeConfig;
 use crate::passwords::Passwords;
 
@@ -60,6 +61,8 @@ pub struct Answer {
     pub status: StatusCode,
     /// The body.
     pub body: Bytes,
+    /// What a node has to [prove](super::proof) the password with, if it was refused.
+    challenge: Option<u64>,
 }
 
 /// Who asks: what he shows to be let in, and how he makes sure whom he has reached.
@@ -72,6 +75,8 @@ pub struct Caller {
     name: Option<ServerName<'static>>,
     /// Whether he goes on without encryption if there is none.
     is_lenient: bool,
+    /// Whether he proves that he knows the password, and never says it.
+    is_node: bool,
 }
 
 /// A connection, encrypted or not.
@@ -87,7 +92,7 @@ impl Caller {
         trusted: Option<Arc<ClientConfig>>,
         name: Option<ServerName<'static>>,
     ) -> Self {
-        Caller { passwords, trusted, name, is_lenient: false }
+        Caller { passwords, trusted, name, is_lenient: false, is_node: false }
     }
 
     /// Whether he encrypts.
@@ -103,6 +108,7 @@ impl Caller {
             trusted: certificates.map(|certificates| certificates.to_nodes.clone()),
             name: None,
             is_lenient: certificates.is_some_and(|certificates| certificates.are_optional),
+            is_node: true,
         }
     }
 
@@ -157,6 +163,24 @@ impl Caller {
         path: &str,
         body: Bytes,
     ) -> Result<Answer, FetchError> {
+        let password = self.passwords.shown().filter(|_| !self.is_node);
+        let shown = password.map(|password| ("authorization", format!("Bearer {password}")));
+        let answer = self.send(address, &method, path, body.clone(), shown).await?;
+        let Some(challenge) = answer.challenge.filter(|_| self.is_node) else { return Ok(answer) };
+        let said = Statement { challenge, to: address, method: &method, target: path, body: &body };
+        let shown = (PROOF_FIELD, said.prove(&self.passwords));
+        self.send(address, &method, path, body, Some(shown)).await
+    }
+
+    /// Makes one request, with a header field that is to let it in.
+    async fn send(
+        &self,
+        address: SocketAddr,
+        method: &Method,
+        path: &str,
+        body: Bytes,
+        shown: Option<(&str, String)>,
+    ) -> Result<Answer, FetchError> {
         let broken = |error: &dyn std::fmt::Display| FetchError::Broken {
             address,
             reason: error.to_string(),
@@ -169,9 +193,8 @@ impl Caller {
             .header(hyper::header::HOST, address.to_string())
             .header(hyper::header::CONNECTION, "close")
             .header(hyper::header::CONTENT_TYPE, "application/json");
-        if let Some(password) = self.passwords.shown() {
-            let shown = format!("Bearer {password}");
-            request = request.header(hyper::header::AUTHORIZATION, shown);
+        if let Some((field, value)) = shown {
+            request = request.header(field, value);
         }
         let request = request.body(Full::new(body)).map_err(|error| broken(&error))?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
@@ -180,9 +203,11 @@ impl Caller {
         let exchange = async {
             let response = sender.send_request(request).await.map_err(|error| broken(&error))?;
             let status = response.status();
+            let named = response.headers().get(CHALLENGE_FIELD);
+            let challenge = named.and_then(|named| named.to_str().ok()?.parse().ok());
             let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
             let body = body.map_err(|error| broken(&error))?.to_bytes();
-            Ok(Answer { status, body })
+            Ok(Answer { status, body, challenge })
         };
         drive(connection, exchange).await
     }

@@ -29,6 +29,7 @@ use super::collector::Collector;
 use super::fetch::Wire;
 use super::limits::{limits, set_limits};
 use super::messages::CoreReport;
+use super::proof::{CHALLENGE_FIELD, PROOF_FIELD, Statement};
 use super::recover::recover;
 use super::transfer::{Hop, transfer};
 use super::view::{
@@ -66,6 +67,8 @@ pub struct Face {
     pub draining: AtomicBool,
     /// When the process started, in seconds since the epoch.
     pub started_unix_s: u64,
+    /// What other nodes [prove](super::proof) the password with, in this life.
+    pub challenge: u64,
 }
 
 /// The routes.
@@ -159,9 +162,29 @@ async fn let_in(State(face): State<Arc<Face>>, request: Request, next: Next) -> 
     if is_probe || !passwords.are_required() || password.is_some_and(|text| passwords.admit(text)) {
         return next.run(request).await;
     }
+    if let Some(request) = proven(&face, request).await {
+        return next.run(request).await;
+    }
     let reason = "the password is needed: `Authorization: Bearer PASSWORD`";
     let scheme = [(header::WWW_AUTHENTICATE, "Bearer")];
-    (scheme, failure(StatusCode::UNAUTHORIZED, reason)).into_response()
+    let challenge = [(CHALLENGE_FIELD, face.challenge.to_string())];
+    (scheme, challenge, failure(StatusCode::UNAUTHORIZED, reason)).into_response()
+}
+
+/// The request, if it is that of a node which knows the password.
+async fn proven(face: &Face, request: Request) -> Option<Request> {
+    let (head, body) = request.into_parts();
+    let (proof, config) = (head.headers.get(PROOF_FIELD)?, face.collector.config());
+    let body = axum::body::to_bytes(body, BODY_BYTES_MAX).await.ok()?;
+    let said = Statement {
+        challenge: face.challenge,
+        to: config.http_address(config.node)?,
+        method: &head.method,
+        target: head.uri.path_and_query()?.as_str(),
+        body: &body,
+    };
+    let is_proven = said.is_proven(&config.passwords, proof.as_bytes());
+    is_proven.then(|| Request::from_parts(head, body.into()))
 }
 
 async fn within_deadline(request: Request, next: Next) -> Response {

@@ -20,6 +20,7 @@ mod leaderless;
 mod limits;
 pub mod messages;
 mod metrics;
+mod proof;
 mod readiness;
 mod recover;
 mod stop;
@@ -129,6 +130,7 @@ impl ControlHandle {
             collector: collector::Collector::new(config, cores),
             draining: AtomicBool::new(false),
             started_unix_s: since_epoch.as_secs(),
+            challenge: crate::startup::random().map_err(io::Error::other)?,
         });
         let ended = |_| io::Error::other("the control thread has ended");
         Ok(self.begin.try_send((face, listener)).map_err(ended)?)

@@ -1,5 +1,7 @@
 //! A password keeps strangers out: clients, operators, and nodes.
 
+use std::io::Read as _;
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -20,6 +22,21 @@ fn subdirectory(directory: &Path, name: &str) -> PathBuf {
     let path = directory.join(name);
     std::fs::create_dir_all(&path).expect("a directory");
     path
+}
+
+/// What a stranger is sent who listens where node 3 did, when node 1 is asked whether it is ready.
+fn heard_in_place_of_node_3(cluster: &Cluster) -> String {
+    let stranger = TcpListener::bind(cluster.socket(3, 7480)).expect("node 3 is gone");
+    stranger.set_nonblocking(true).expect("a socket");
+    let mut heard = String::new();
+    cluster.wait("node 1 asks node 3", DEADLINE, || {
+        // It answers when it has given the stranger up.
+        let _ = http::get(cluster.socket(1, 7480), "/readyz");
+        let Ok((mut stream, _)) = stranger.accept() else { return false };
+        stream.set_read_timeout(Some(DEADLINE)).expect("a socket");
+        stream.read_to_string(&mut heard).is_ok_and(|length| length > 0)
+    });
+    heard
 }
 
 #[test]
@@ -46,9 +63,15 @@ fn a_cluster_with_a_password_serves_who_knows_it_and_nobody_else() {
     let (is_done, reason) = operate(&["shards"], &[]);
     assert!(!is_done && reason.contains("password"), "{reason}");
     assert_eq!(operate(&["shards"], &extra), (true, String::new()));
+    // Node 1 has to pass at least one of these on.
+    for to in ["--to=2", "--to=3"] {
+        assert_eq!(operate(&["shards", "transfer", "0", to], &extra), (true, String::new()));
+    }
     assert_eq!(operate(&["limits", "set", "--memory", "200MiB"], &extra), (true, String::new()));
 
     cluster.kill(3);
+    let heard = heard_in_place_of_node_3(&cluster);
+    assert!(heard.starts_with("GET /v1/") && !heard.contains("secret"), "{heard}");
     cluster.shape.extra = password_file(&subdirectory(directory.path(), "other"), "another\n");
     cluster.start_node(3);
     cluster.wait("the other nodes refuse a node with another password", DEADLINE, || {
