@@ -136,6 +136,11 @@ impl Aside {
         self.connection.finish_script(sequence, reply, buffers);
     }
 
+    /// Whether the replies were more than a connection may be owed, and are gone.
+    pub fn is_overflowed(&self) -> bool {
+        self.connection.replies.is_overflowed()
+    }
+
     /// Appends the replies to `out`, and forgets them.
     pub fn take_replies(&mut self, buffers: &mut BufferPool, out: &mut Vec<u8>) {
         loop {

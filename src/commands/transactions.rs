@@ -400,7 +400,9 @@ impl Commit {
         if self.unanswered > 0 || !self.calls.is_empty() {
             return;
         }
-        if out.is_empty() {
+        if out.is_empty() && self.aside.is_overflowed() {
+            encode::error(&mut out, errors::of_status(Status::AnswersTooLong).as_bytes());
+        } else if out.is_empty() {
             encode::array(&mut out, self.queued_count);
             self.aside.take_replies(buffers, &mut out);
         }

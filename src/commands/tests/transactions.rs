@@ -1,5 +1,7 @@
 //! Transactions: what was queued is done at once or not at all, and the client is told which.
 
+use std::collections::BTreeMap;
+
 use proto::resp::encode;
 use shards::reply::Status;
 
@@ -323,4 +325,22 @@ fn short_commands_that_could_take_gigabytes_together_are_refused() {
         let output = text(&rig.exchange(b""));
         assert_eq!((output.contains("256 MiB"), is_sent), (is_refused, !is_refused), "{command}");
     }
+}
+
+#[test]
+fn a_transaction_whose_replies_are_too_much_for_its_connection_says_so() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    let mut keys = BTreeMap::new();
+    for key in (0..100).map(|number| format!("key{number}")) {
+        keys.insert(rig.cluster.shard_of_key(key.as_bytes()), key);
+    }
+    assert!(keys.len() >= 5, "each shard answers with up to 16 MiB");
+    let mut input = "MULTI\r\n".to_owned();
+    for key in keys.values().take(5) {
+        rig.request(&[b"SET", key.as_bytes(), &vec![b'v'; 1 << 20]]);
+        input += &format!("GET {key}\r\n").repeat(14);
+    }
+    let output = text(&rig.exchange((input + "EXEC\r\nPING\r\n").as_bytes()));
+    let end = output.rsplit("+QUEUED\r\n").next().expect("something");
+    assert!(end.starts_with("-UNKNOWN ") && end.ends_with("+PONG\r\n"), "{end:.99}");
 }
