@@ -1,6 +1,5 @@
 //! One outcome as it travels: between cores, and among the answers to a transaction.
 
-use crate::command::VALUE_BYTES_MAX;
 use crate::ids::{Millis, Version};
 use crate::reader::Reader;
 use crate::reply::{Reply, Status, Token};
@@ -107,9 +106,7 @@ impl<'a> ReplyItem<'a> {
         }
         if presence & HAS_VALUE != 0 {
             let length = reader.u32()? as usize;
-            if length > VALUE_BYTES_MAX {
-                return None;
-            }
+            // No limit but that of the frame: answers about collections are longer than a value.
             item.value = Some(reader.take(length)?);
         }
         Some(item)
