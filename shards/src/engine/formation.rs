@@ -122,7 +122,10 @@ impl Outsider {
         members.sort_unstable();
         let same = self.proposal.as_ref().is_some_and(|(known, _)| known.members == members);
         if !same {
-            let formation = Formation { epoch: epoch_at(wall), members };
+            // Somebody may have formed by what it proposed before a restart. Raft knows members
+            // only, and would join replicas that give their keys different versions.
+            let before = self.promised.take().filter(|promised| promised.members == members);
+            let formation = before.unwrap_or(Formation { epoch: epoch_at(wall), members });
             self.promised = Some(formation.clone());
             self.proposal = Some((formation, BTreeSet::from([self.me])));
         }
@@ -334,6 +337,15 @@ mod tests {
         // Node 3 is part of both under the same id, and formed by the first: the second is dead.
         let formed = Message::Formed(SHARD, first.clone());
         assert_eq!(replica.receive(NodeId(3), formed, &mut quiet), Verdict::Form(first));
+    }
+
+    #[test]
+    fn a_proposer_that_comes_back_gives_the_same_members_the_same_epoch() {
+        let members = vec![id(1, 11), id(2, 12), id(3, 13)];
+        let promised = Formation { epoch: epoch_at(WALL) + 1, members };
+        let mut replicas = outsiders([11, 12, 13]);
+        replicas.insert(NodeId(1), Outsider::resume(SHARD, id(1, 11), nodes(), promised.clone()));
+        assert_eq!(settle(&mut replicas, &[])[&NodeId(3)], Verdict::Form(promised));
     }
 
     #[test]
