@@ -529,7 +529,7 @@ impl Replica {
 
     /// Whether a message is a late answer from a later term to what this follower asked in another
     /// role. raft-rs would take that term and forget its leader, and with that its promise to elect
-    /// nobody while a [lease](super::lease) may rest on it. The leader learns of the term by itself.
+    /// nobody while a [lease](super::lease) may rest on it. The leader hears of the term anyway.
     fn would_forget_leader(&self, message: &Message) -> bool {
         let raft = &self.raw.raft;
         message.term > raft.term
@@ -775,7 +775,8 @@ impl Replica {
             self.ask_leader(courier);
             self.follow_commit();
             let has_ready = self.has_ready();
-            if has_ready && !self.backlog.is_full() {
+            // raft-rs has the members of a snapshot at once: no older change must be applied then.
+            if has_ready && (!self.backlog.is_full() || self.raw.raft.snap().is_some()) {
                 self.work_off_ready(now, journal, courier);
             } else {
                 self.apply(now, courier);

@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 use raft::StateRole;
-use raft::eraftpb::{Entry, Message, MessageType};
+use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message, MessageType};
 
 use super::{GATHERED_BYTES_MAX, Replica, SnapshotUse};
 use crate::command::{Command, Operation};
 use crate::contract::{CoreConfig, Durability, Now};
 use crate::engine::journal::{Journal, Waiting};
 use crate::engine::outbox::Outbox;
-use crate::engine::transfers::Transfers;
+use crate::engine::transfers::{Arrived, Transfers};
 use crate::engine::work::Work;
 use crate::engine::{Courier, Origin, Parcel};
 use crate::entry::EntryBuilder;
@@ -17,7 +17,7 @@ use crate::ids::{
     Address, CoreIndex, Formation, Millis, Nanos, NodeId, ReplicaId, ShardId, Version,
 };
 use crate::reply::{Replies, Status, Token};
-use crate::store::SnapshotProgress;
+use crate::store::{SnapshotProgress, Store, StoreSettings};
 use crate::transaction::{CLAIM, RELEASE, without_effect};
 use crate::wal::Recovered;
 use crate::wal::tests::config;
@@ -119,6 +119,40 @@ fn a_transfer_that_was_given_up_neither_reads_nor_ends_the_snapshot_for_the_log(
     replica.abandon_snapshot(SnapshotUse::Transfer);
     let progress = replica.snapshot_chunk(SnapshotUse::Installation, &mut bytes, 1 << 20);
     assert_eq!(progress, SnapshotProgress::Done);
+}
+
+#[test]
+fn no_change_of_members_from_before_a_snapshot_is_applied_behind_it() {
+    let (mut replica, config) =
+        (member(), CoreConfig { durability: Durability::Memory, ..config() });
+    let mut journal = Journal::new(&config, &Recovered::default());
+    let mut change = ConfChange { node_id: id(3).0, ..ConfChange::default() };
+    change.set_change_type(ConfChangeType::AddLearnerNode);
+    let mut append = Message { commit: 3, ..message(MessageType::MsgAppend, 1) };
+    append.entries[0].set_entry_type(EntryType::EntryConfChange);
+    append.entries[0].data = prost_011::Message::encode_to_vec(&change);
+    append.entries.push(Entry { index: 3, term: 1, data: vec![7; 1 << 20], ..Entry::default() });
+    assert!(hear(&mut replica, append));
+    // Other shards have used up the turn.
+    with_courier(|courier| _ = replica.end_turn(now(), &mut journal, courier));
+    assert!(replica.backlog.is_full());
+    let voters = [1, 2, 3].map(|node| id(node).0);
+    let mut snapshot = message(MessageType::MsgSnapshot, 1);
+    let metadata = snapshot.mut_snapshot().mut_metadata();
+    (metadata.index, metadata.term, metadata.mut_conf_state().voters) = (10, 1, voters.to_vec());
+    let formation = replica.formation().expect("a member").clone();
+    let store = Store::new(StoreSettings::of(&config));
+    assert!(replica.receive_snapshot(
+        NodeId(2),
+        snapshot,
+        Arrived { raft: vec![], formation, store }
+    ));
+    with_courier(|courier| {
+        courier.work.begin_turn(&mut Vec::new());
+        replica.end_turn(now(), &mut journal, courier);
+    });
+    assert_eq!(replica.applied.0.0, 10);
+    assert!(replica.raw.raft.prs().conf().voters().contains(id(3).0));
 }
 
 #[test]
