@@ -452,7 +452,7 @@ impl Core {
                 }
                 Message::Leaders(views) => {
                     for (shard, view) in views {
-                        self.observe(shard, view, outputs);
+                        self.take_leader(from, shard, view, outputs);
                     }
                 }
                 Message::SnapshotChunk(chunk) => self.take_chunk(from, &chunk),
@@ -580,6 +580,34 @@ impl Core {
             if let Some(token) = answered {
                 outputs.replies.push(item.to_reply(token), item.value);
             }
+        }
+    }
+
+    /// Hears from a leader, or from a sibling, who leads a shard.
+    fn take_leader(
+        &mut self,
+        from: Address,
+        shard: ShardId,
+        view: LeaderView,
+        outputs: &mut Outputs,
+    ) {
+        if from.node != self.own.node {
+            if self.router.is_formed_anew(shard, view, self.clock) {
+                self.forget_leaders(shard, outputs);
+            }
+        } else if view == LeaderView::default() && self.router.has(shard) {
+            self.router.forget_leaders(shard);
+            self.publish(shard, outputs);
+        }
+        self.observe(shard, view, outputs);
+    }
+
+    /// The terms of a shard begin anew. The core that tells its siblings of it lets them forget.
+    fn forget_leaders(&mut self, shard: ShardId, outputs: &mut Outputs) {
+        self.router.forget_leaders(shard);
+        self.publish(shard, outputs);
+        if self.config.placement.core(shard, self.config.cores) == self.own.core {
+            self.tell(shard, LeaderView::default(), false);
         }
     }
 
@@ -893,10 +921,24 @@ impl Core {
 
     /// Tells one core of each node without a replica, which tells its siblings: if every core told
     /// every other, a node would send as many frames as the square of its cores. In case that core
-    /// has fallen silent, the others are told as well, one after the other.
+    /// has fallen silent, the others are told as well, one after the other. Where the core of a
+    /// member has, all others of its node are told: they hear of the shard from that one alone.
     fn announce(&mut self, shard: ShardId, view: LeaderView) {
+        let Some(Some(Home { member: Member::Replica(replica), .. })) =
+            self.homes.get(usize::from(shard.0))
+        else {
+            return;
+        };
         for node in self.config.placement.nodes() {
-            if self.config.placement.rank(shard, *node).is_none() {
+            if replica.misses(*node) {
+                let home = self.outbox.home(shard, *node);
+                let cores = (0..self.outbox.cores_of(*node)).map(CoreIndex);
+                for to in cores.map(|core| Address { core, ..home }).filter(|to| *to != home) {
+                    if let Some(frame) = self.outbox.frame(to, Lane::Turn) {
+                        frame.leaders(std::iter::once((shard, view)));
+                    }
+                }
+            } else if self.config.placement.rank(shard, *node).is_none() {
                 let home = self.outbox.home(shard, *node);
                 let round = self.ticks / ANNOUNCE_TICKS;
                 let core = CoreIndex((round % u32::from(self.outbox.cores_of(*node))) as u16);

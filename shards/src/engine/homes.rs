@@ -193,6 +193,9 @@ impl Core {
         verdict: Verdict,
         outputs: &mut Outputs,
     ) {
+        if matches!(verdict, Verdict::Form(_)) {
+            self.forget_leaders(shard, outputs);
+        }
         let Some(Some(home)) = self.homes.get_mut(usize::from(shard.0)) else { return };
         // Nobody waits for what is logged here: it lies before all that the replica will log.
         let replica = match verdict {

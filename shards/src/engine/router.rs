@@ -126,6 +126,8 @@ impl Batch {
 /// Ticks for which requests wait for the answers of a leader that another one has replaced
 /// (250 ms). One that still runs says within one tick that it leads no more.
 const REPLACED_TICKS_MAX: u32 = 5;
+/// For how long a leader has to say that it leads before an earlier term of its is believed.
+const INSISTENCE: Nanos = Nanos(900_000_000);
 /// In place of an ordinal: the answer says nothing but that its batch has arrived.
 pub const RECEIPT: u32 = u32::MAX;
 /// Batches whose memory is kept for the next ones.
@@ -149,6 +151,8 @@ struct Route {
     view: LeaderView,
     /// A leader of this term that has answered that it does not lead.
     denied: Option<Denied>,
+    /// One that says it leads in an earlier term, and when it first did.
+    earlier: Option<(LeaderView, Nanos)>,
     /// In ascending order of their numbers.
     parked: VecDeque<Parked>,
     /// Batches under way in ascending order, and to whom.
@@ -278,6 +282,26 @@ impl Router {
             return changed || view.leader.is_some();
         }
         false
+    }
+
+    /// Hears a leader say that it leads. Says whether that shows that the shard was formed anew,
+    /// which begins the terms anew: a leader that was merely deposed does not go on saying so.
+    pub fn is_formed_anew(&mut self, shard: ShardId, view: LeaderView, now: Nanos) -> bool {
+        let Some(route) = self.routes.get_mut(usize::from(shard.0)) else { return false };
+        let is_contrary = view.term < route.view.term
+            || route.is_denied(view)
+            || view.term == route.view.term
+                && route.view.leader.is_some_and(|_| view != route.view);
+        let before = route.earlier.filter(|(earlier, _)| *earlier == view);
+        route.earlier = is_contrary.then_some(before.unwrap_or((view, now)));
+        route.earlier.is_some_and(|(_, since)| now.0 - since.0 >= INSISTENCE.0)
+    }
+
+    /// Forgets all that it has heard of the leaders of `shard`.
+    pub fn forget_leaders(&mut self, shard: ShardId) {
+        if let Some(route) = self.routes.get_mut(usize::from(shard.0)) {
+            (route.view, route.denied, route.earlier) = (LeaderView::default(), None, None);
+        }
     }
 
     /// What this core's own replica sees replaces whatever was heard: it is closest to the truth.

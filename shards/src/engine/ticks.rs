@@ -100,13 +100,13 @@ impl Core {
                 self.with_replica(shard, outputs, |replica, courier| {
                     replica.tick(now, avoid, courier);
                 });
-                self.tick_newcomer(shard);
+                self.tick_newcomer(shard, outputs);
             }
         }
     }
 
     /// Until it is a voter, a newcomer goes on asking to be taken in.
-    fn tick_newcomer(&mut self, shard: ShardId) {
+    fn tick_newcomer(&mut self, shard: ShardId, outputs: &mut Outputs) {
         let Some(Some(home)) = self.homes.get_mut(usize::from(shard.0)) else { return };
         let Home { member: Member::Replica(replica), id, .. } = home else { return };
         if self.ticks.is_multiple_of(PROBE_TICKS) && replica.wants_in() {
@@ -125,6 +125,7 @@ impl Core {
             // Whoever had the shard has lost its memory too, perhaps. This replica starts over as
             // if its node had restarted, under a new id, so that the shard can be formed anew.
             home.start_over(&self.config, shard, &mut self.random);
+            self.forget_leaders(shard, outputs);
         } else {
             self.mark_dirty(shard);
         }
@@ -138,9 +139,6 @@ impl Core {
     }
 
     fn announce_all(&mut self) {
-        if self.config.placement.nodes().len() <= self.config.placement.replication() {
-            return;
-        }
         for place in 0..self.inhabited.len() {
             let shard = self.inhabited[place];
             if self.leads(shard) {

@@ -1,7 +1,69 @@
-//! Requests that another node passes on are under way while the leadership moves.
+//! Requests that a core passes on find their leader, however that has come to be another one.
 
-use crate::options::{MICRO, MILLI, Options};
-use crate::scenarios::{Stage, at, quiet, set};
+use shards::contract::Durability;
+use shards::ids::{Address, CoreIndex, NodeId};
+
+use crate::options::{MICRO, MILLI, Options, SECOND};
+use crate::scenarios::{SHARD, Stage, at, quiet, set};
+use crate::world::Loss;
+
+/// Whom each core of a node with two takes for the leader.
+fn believed(stage: &Stage, node: u16) -> [Option<NodeId>; 2] {
+    [0, 1].map(|core| {
+        let seat = stage.world.seat(Address { core: CoreIndex(core), ..at(node) });
+        seat.expect("it runs").core.leaders()[usize::from(SHARD.0)].leader
+    })
+}
+
+/// Two cores on each node. The shard is on the first three, and node 2 leads it in a late term.
+fn in_a_late_term(nodes: usize) -> Stage {
+    let mut stage = Stage::settled(Options { cores: vec![2; nodes], ..quiet() }).expect("settled");
+    for (from, to) in [(1, 2), (2, 3), (3, 1), (1, 3), (3, 2)] {
+        stage.transfer(from, to);
+        stage.pass(200 * MILLI).expect("no violation");
+    }
+    assert!(stage.leads(2));
+    stage
+}
+
+#[test]
+fn a_node_without_a_replica_finds_a_shard_that_was_formed_anew_in_an_earlier_term() {
+    let mut stage = in_a_late_term(4);
+    assert_eq!(believed(&stage, 4), [Some(NodeId(2)); 2]);
+    (1..=3).for_each(|node| stage.world.crash(NodeId(node), Loss::Everything));
+    stage.world.checkers.forget();
+    (1..=3).for_each(|node| stage.world.boot(NodeId(node)));
+    stage.pass(4 * SECOND).expect("no violation");
+    assert!(stage.leads(1));
+    assert_eq!(believed(&stage, 4), [Some(NodeId(1)); 2]);
+}
+
+/// Node 3 has heard of the former formation, which ends before it has taken node 3 in.
+#[test]
+fn a_node_that_forms_a_shard_anew_forgets_the_terms_of_the_former_one() {
+    let mut stage = in_a_late_term(3);
+    stage.world.crash(NodeId(3), Loss::Everything);
+    stage.world.boot(NodeId(3));
+    let has_heard = |stage: &Stage| believed(stage, 3) == [Some(NodeId(2)); 2];
+    assert_eq!(stage.pass_until(5 * SECOND, has_heard), Ok(true));
+    (1..=2).for_each(|node| stage.world.crash(NodeId(node), Loss::Everything));
+    stage.world.checkers.forget();
+    (1..=2).for_each(|node| stage.world.boot(NodeId(node)));
+    stage.pass(8 * SECOND).expect("no violation");
+    assert!(stage.leads(1));
+    assert_eq!(believed(&stage, 3), [Some(NodeId(1)); 2]);
+}
+
+#[test]
+fn the_siblings_of_a_core_whose_disk_has_failed_find_the_next_leader() {
+    let options = Options { cores: vec![2; 3], durability: Durability::Fsync, ..quiet() };
+    let mut stage = Stage::settled(options).expect("settled");
+    stage.world.seat_mut(at(1)).expect("it runs").disk_fails = true;
+    stage.ask_anew(2, set("fails", None));
+    stage.pass(3 * SECOND).expect("no violation");
+    assert!(stage.leads(2));
+    assert_eq!(believed(&stage, 1)[1], Some(NodeId(2)));
+}
 
 /// A leader refuses a batch while an older one that it has refused is under way. Node 3 always has
 /// several under way, and hears late that the leadership has left node 1 and come back.

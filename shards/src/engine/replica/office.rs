@@ -114,6 +114,12 @@ impl Replica {
         let _ = self.raw.propose_conf_change(Vec::new(), change);
     }
 
+    /// Whether it has not heard of its member on `node` for long.
+    pub fn misses(&self, node: NodeId) -> bool {
+        let rank = self.nodes.iter().position(|known| *known == node && node != self.me.node());
+        rank.is_some_and(|rank| self.silent_ticks[rank] > super::SILENT_TICKS_MAX)
+    }
+
     /// Hands the leadership to the preferred leader once it has been caught up for a while, or to
     /// anybody able when this node is about to stop.
     pub(super) fn tick_preference(&mut self, avoid: &[NodeId], is_draining: bool) {
