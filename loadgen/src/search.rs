@@ -64,7 +64,7 @@ pub enum BoundedBy {
     Server,
     /// The generator could not tell.
     Generator,
-    /// The number of trials, the highest rate there is, the user, or a trial that could not be made.
+    /// The number of trials, the highest rate there is, the user, or a trial that failed.
     Trials,
 }
 
@@ -182,7 +182,7 @@ impl Trial {
     }
 }
 
-/// How the generator may be the reason that goals were missed. Nothing if the server has missed one.
+/// How the generator may be the reason that goals were missed. Nothing if the server missed one.
 fn limits(missed: &[&Goal], report: &Report) -> Vec<String> {
     let generator = &report.generator;
     let need = generator.threads.iter().map(|thread| thread.cpu + thread.waited);

@@ -295,7 +295,8 @@ impl<W: Wire> Worker<W> {
         // Of a queue that has not moved for so long, those go that were due before.
         let mut give_up = |queue: &mut VecDeque<Flight>, since_ns: u64| {
             while waits_too_long(since_ns)
-                && let Some(flight) = queue.pop_front_if(|first| waits_too_long(first.intended_ns))
+                && queue.front().is_some_and(|first| waits_too_long(first.intended_ns))
+                && let Some(flight) = queue.pop_front()
             {
                 self.sink.failed(flight, Failure::Lost(client::Class::NotDone));
             }

@@ -9,12 +9,11 @@
 //!
 //! A log is a row of *segments* with ascending numbers. A segment is a row of *frames*, each
 //! beginning at a block boundary, little-endian: magic (4 bytes), length without padding (4),
-//! CRC32C of everything after it (4), watermark (4), segment number (8), sequence (8), payload, zeros up
-//! to the next block. The payload is a row of records: kind (1), shard (2), length (4), content
-//! ([`record`]). The first frame of each
-//! segment has a record that says whose log it is. Sequences count frames
-//! over the whole log. Frames of a file's former life carry another segment number, so that
-//! recycled files need no wiping.
+//! CRC32C of everything after it (4), watermark (4), segment number (8), sequence (8), payload,
+//! zeros up to the next block. The payload is a row of records: kind (1), shard (2), length (4),
+//! content ([`record`]). The first frame of each segment has a record that says whose log it is.
+//! Sequences count frames over the whole log. Frames of a file's former life carry another segment
+//! number, so that recycled files need no wiping.
 //!
 //! What they held were values of clients, who could make them look like frames of a segment to
 //! come. So a frame counts only with the log's *watermark*, a random number that no client is told,

@@ -480,7 +480,7 @@ fn opaque(data: &[u8]) -> impl Iterator<Item = EntryRef<'_>> {
 #[test]
 fn a_checkpoint_that_fills_a_frame_does_not_end_before_its_vote_and_its_entries() {
     let (shard, other) = (ShardId(0), ShardId(1));
-    let hard_state = HardState { term: 5, vote: 12, commit: 1, ..HardState::default() };
+    let hard_state = HardState { term: 5, vote: 12, commit: 1 };
     let head = CheckpointHead {
         id: ReplicaId(11),
         formation: formation(),
