@@ -592,7 +592,9 @@ impl Core {
         outputs: &mut Outputs,
     ) {
         if from.node != self.own.node {
-            if self.router.is_formed_anew(shard, view, self.clock) {
+            // A node with a replica learns of a new formation from that.
+            let has_replica = || self.config.placement.rank(shard, self.own.node).is_some();
+            if self.router.is_formed_anew(shard, view, self.clock) && !has_replica() {
                 self.forget_leaders(shard, outputs);
             }
         } else if view == LeaderView::default() && self.router.has(shard) {

@@ -156,6 +156,7 @@ impl Core {
         let mut home = Home::outsider(&self.config, shard, &mut self.random);
         home.hear_of(formation.epoch);
         self.homes[usize::from(shard.0)] = Some(home);
+        self.forget_leaders(shard, outputs);
         outputs.events.push(Event::Joining(shard));
     }
 

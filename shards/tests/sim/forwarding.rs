@@ -1,11 +1,11 @@
 //! Requests that a core passes on find their leader, however that has come to be another one.
 
-use shards::contract::Durability;
+use shards::contract::{AdminCommand, Durability};
 use shards::ids::{Address, CoreIndex, NodeId};
 
 use crate::options::{MICRO, MILLI, Options, SECOND};
 use crate::scenarios::{SHARD, Stage, at, quiet, set};
-use crate::world::Loss;
+use crate::world::{Loss, Mail};
 
 /// Whom each core of a node with two takes for the leader.
 fn believed(stage: &Stage, node: u16) -> [Option<NodeId>; 2] {
@@ -16,8 +16,9 @@ fn believed(stage: &Stage, node: u16) -> [Option<NodeId>; 2] {
 }
 
 /// Two cores on each node. The shard is on the first three, and node 2 leads it in a late term.
-fn in_a_late_term(nodes: usize) -> Stage {
-    let mut stage = Stage::settled(Options { cores: vec![2; nodes], ..quiet() }).expect("settled");
+fn in_a_late_term(nodes: usize, durability: Durability) -> Stage {
+    let mut stage =
+        Stage::settled(Options { cores: vec![2; nodes], durability, ..quiet() }).expect("settled");
     for (from, to) in [(1, 2), (2, 3), (3, 1), (1, 3), (3, 2)] {
         stage.transfer(from, to);
         stage.pass(200 * MILLI).expect("no violation");
@@ -28,7 +29,7 @@ fn in_a_late_term(nodes: usize) -> Stage {
 
 #[test]
 fn a_node_without_a_replica_finds_a_shard_that_was_formed_anew_in_an_earlier_term() {
-    let mut stage = in_a_late_term(4);
+    let mut stage = in_a_late_term(4, Durability::Memory);
     assert_eq!(believed(&stage, 4), [Some(NodeId(2)); 2]);
     (1..=3).for_each(|node| stage.world.crash(NodeId(node), Loss::Everything));
     stage.world.checkers.forget();
@@ -41,7 +42,7 @@ fn a_node_without_a_replica_finds_a_shard_that_was_formed_anew_in_an_earlier_ter
 /// Node 3 has heard of the former formation, which ends before it has taken node 3 in.
 #[test]
 fn a_node_that_forms_a_shard_anew_forgets_the_terms_of_the_former_one() {
-    let mut stage = in_a_late_term(3);
+    let mut stage = in_a_late_term(3, Durability::Memory);
     stage.world.crash(NodeId(3), Loss::Everything);
     stage.world.boot(NodeId(3));
     let has_heard = |stage: &Stage| believed(stage, 3) == [Some(NodeId(2)); 2];
@@ -52,6 +53,29 @@ fn a_node_that_forms_a_shard_anew_forgets_the_terms_of_the_former_one() {
     stage.pass(8 * SECOND).expect("no violation");
     assert!(stage.leads(1));
     assert_eq!(believed(&stage, 3), [Some(NodeId(1)); 2]);
+}
+
+/// Node 3 has nothing when the operator chooses it, and knows of no term.
+#[test]
+fn a_member_that_returns_after_a_recovery_believes_its_leader() {
+    (0..10).for_each(|variant| return_after_a_recovery(SECOND + variant * 100 * MILLI));
+}
+
+fn return_after_a_recovery(returns_after: u64) {
+    let mut stage = in_a_late_term(3, Durability::Fsync);
+    (1..=2).for_each(|node| stage.world.crash(NodeId(node), Loss::Memory));
+    stage.world.crash(NodeId(3), Loss::Everything);
+    stage.world.boot(NodeId(3));
+    // Its epoch comes from the clock, which counts in steps of 16 s.
+    stage.pass(20 * SECOND).expect("no violation");
+    stage.world.checkers.forget();
+    stage.world.mail(at(3), None, Mail::Admin(AdminCommand::Recover { shard: SHARD }));
+    stage.pass(returns_after).expect("no violation");
+    stage.world.boot(NodeId(2));
+    stage.pass(5 * SECOND).expect("no violation");
+    let leader = stage.status(2).and_then(|status| status.leader.leader);
+    assert!(leader.is_some());
+    assert_eq!(believed(&stage, 2), [leader; 2]);
 }
 
 #[test]
