@@ -40,7 +40,7 @@ pub fn matches_within(pattern: &[u8], text: &[u8], left_bytes: &mut usize) -> Op
             }
             (None, Some((behind, taken))) => {
                 // A class is passed as a whole, also where it does not match.
-                let class_bytes = if rest.first() == Some(&b'[') { rest.len() } else { 0 };
+                let class_bytes = if rest.first() == Some(&b'[') { one_of(rest, 0).1 } else { 0 };
                 *left_bytes = left_bytes.checked_sub(pattern_at - *behind + class_bytes)?;
                 *taken += 1;
                 (pattern_at, text_at) = (*behind, *taken);
@@ -55,14 +55,18 @@ fn one(pattern: &[u8], byte: u8) -> Option<usize> {
     match pattern {
         [] => None,
         [b'?', ..] => Some(1),
-        [b'[', ..] => one_of(pattern, byte),
+        [b'[', ..] => {
+            let (is_in, length) = one_of(pattern, byte);
+            is_in.then_some(length)
+        }
         [b'\\', escaped, ..] => (*escaped == byte).then_some(2),
         [literal, ..] => (*literal == byte).then_some(1),
     }
 }
 
-/// The same for a class in brackets. One that has no end goes on to that of the pattern.
-fn one_of(pattern: &[u8], byte: u8) -> Option<usize> {
+/// Whether a class in brackets has a byte, and its length. One that has no end goes on to that of
+/// the pattern.
+fn one_of(pattern: &[u8], byte: u8) -> (bool, usize) {
     let is_negated = pattern.get(1) == Some(&b'^');
     let mut position = if is_negated { 2 } else { 1 };
     let mut is_in = false;
@@ -87,7 +91,7 @@ fn one_of(pattern: &[u8], byte: u8) -> Option<usize> {
             }
         }
     }
-    (is_in != is_negated).then_some(position)
+    (is_in != is_negated, position)
 }
 
 #[cfg(test)]
@@ -124,6 +128,8 @@ mod tests {
         let (text, mut left_bytes) = ([b'a'; 100_000], 1_000_000);
         assert_eq!(matches_within(b"*b", &text, &mut 0), Some(false));
         assert_eq!(matches_within(b"*aab", &text, &mut left_bytes), Some(false));
+        let any_case = format!("*{}*", "[bB]".repeat(20));
+        assert_eq!(matches_within(any_case.as_bytes(), &text, &mut left_bytes), Some(false));
         let pattern = format!("*{}b", "a".repeat(1_000));
         assert_eq!(matches_within(pattern.as_bytes(), &text, &mut left_bytes), None);
     }
