@@ -18,6 +18,7 @@ use super::router::Parked;
 use super::transfers::Transfers;
 use super::work::Work;
 use super::{Origin, Parcel, siblings};
+use crate::command::Operation;
 use crate::contract::{CareCounts, Event, Lane, LeaderView, ReadCounts, Watched};
 use crate::defect::{self, Defect};
 use crate::ids::{Address, Index, ReplicaId, ShardId};
@@ -54,11 +55,10 @@ impl Courier<'_> {
         view: LeaderView,
         origin: Origin,
         outcome: &Outcome<'_>,
-        is_read: bool,
+        operation: &Operation<'_>,
     ) {
         let value_len = outcome.value.map_or(0, <[u8]>::len);
-        if !self.work.take_value(value_len, is_read) {
-            let status = if is_read { Status::Overloaded } else { Status::AnswersTooLong };
+        if let Err(status) = self.work.take_value(value_len, operation) {
             return self.fail(shard, view, &[origin], status);
         }
         match origin {

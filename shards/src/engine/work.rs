@@ -22,7 +22,9 @@
 
 use std::collections::VecDeque;
 
+use crate::command::Operation;
 use crate::ids::{Nanos, ShardId};
+use crate::reply::Status;
 
 /// What may be applied in one turn, in units. A unit is about what a small command takes, or the
 /// removal of an entry: some three tenths of a microsecond when memory is cold, and up to a whole
@@ -35,7 +37,7 @@ const BYTES_PER_UNIT: u64 = 1_024;
 /// second. Every follower has as much to do with it as the leader has: so each leader proposes them
 /// less often, the more replicas there are.
 const REMOVAL_INTERVAL: Nanos = Nanos(4_000_000);
-/// Bytes of values that a turn hands out to reads, twice what one connection may be owed,
+/// Bytes of values that a turn hands out whole to reads, twice what one connection may be owed,
 const READ_BYTES_PER_TURN: usize = 128 << 20;
 /// and to writes, which have run by then. A link takes a little more before it is given up.
 const VALUE_BYTES_PER_TURN: usize = 192 << 20;
@@ -82,16 +84,24 @@ impl Work {
         first.append(&mut self.hungry);
     }
 
-    /// Counts a value of so many bytes that is to be handed out, unless the turn has no room.
+    /// Counts a value of so many bytes with which `operation` is to be answered.
+    ///
+    /// # Errors
+    /// What it ends with instead, if the turn has no room.
     #[inline]
-    pub fn take_value(&mut self, bytes: usize, is_read: bool) -> bool {
-        if bytes < COUNTED_BYTES_MIN {
-            return true;
+    pub fn take_value(&mut self, bytes: usize, operation: &Operation<'_>) -> Result<(), Status> {
+        let (bytes_max, refusal) = match operation {
+            _ if bytes < COUNTED_BYTES_MIN => return Ok(()),
+            Operation::Get { .. } => (READ_BYTES_PER_TURN, Status::Overloaded),
+            // Who asks for parts of values, or about collections, limits that by himself.
+            _ if operation.is_read() => return Ok(()),
+            _ => (VALUE_BYTES_PER_TURN, Status::AnswersTooLong),
+        };
+        if self.value_bytes + bytes > bytes_max {
+            return Err(refusal);
         }
-        let bytes_max = if is_read { READ_BYTES_PER_TURN } else { VALUE_BYTES_PER_TURN };
-        let has_room = self.value_bytes + bytes <= bytes_max;
-        self.value_bytes += if has_room { bytes } else { 0 };
-        has_room
+        self.value_bytes += bytes;
+        Ok(())
     }
 
     /// The values of a turn have left.
@@ -158,13 +168,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writes_and_short_values_are_answered_where_reads_have_no_room() {
+    fn writes_parts_and_short_values_are_answered_where_whole_values_have_no_room() {
         let mut work = Work::new(3);
-        assert!(work.take_value(READ_BYTES_PER_TURN, true));
-        assert!(!work.take_value(COUNTED_BYTES_MIN, true));
-        assert!(work.take_value(VALUE_BYTES_PER_TURN - READ_BYTES_PER_TURN, false));
-        assert!(!work.take_value(COUNTED_BYTES_MIN, false));
-        assert!(work.take_value(COUNTED_BYTES_MIN - 1, true));
+        let (whole, write) = (Operation::Get { peek: true }, Operation::Flush);
+        assert_eq!(work.take_value(READ_BYTES_PER_TURN, &whole), Ok(()));
+        assert_eq!(work.take_value(COUNTED_BYTES_MIN, &whole), Err(Status::Overloaded));
+        assert_eq!(work.take_value(VALUE_BYTES_PER_TURN - READ_BYTES_PER_TURN, &write), Ok(()));
+        assert_eq!(work.take_value(COUNTED_BYTES_MIN, &write), Err(Status::AnswersTooLong));
+        assert_eq!(work.take_value(COUNTED_BYTES_MIN - 1, &whole), Ok(()));
+        let start = Operation::GetStart { halvings: 0, peek: true };
+        assert_eq!(work.take_value(1 << 20, &start), Ok(()));
     }
 
     #[test]

@@ -251,7 +251,7 @@ impl Replica {
             match own.waiting.at(whose) {
                 Some((origin, _)) if self.can_tell(&command.operation) => {
                     let outcome = self.store.apply_with(lookup, version, &command, Answer::Wanted);
-                    courier.deliver(self.shard, view, origin, &outcome, false);
+                    courier.deliver(self.shard, view, origin, &outcome, &command.operation);
                 }
                 Some((origin, _)) => {
                     self.store.apply_with(lookup, version, &command, Answer::Unwanted);
@@ -354,7 +354,7 @@ impl Replica {
         };
         match self.store.read_with(lookup, command, running) {
             ReadOutcome::Done(outcome) => {
-                courier.deliver(self.shard, view, parcel.origin, &outcome, true);
+                courier.deliver(self.shard, view, parcel.origin, &outcome, &command.operation);
             }
             ReadOutcome::Due => self.reads.push_due(parcel, barred_by),
         }

@@ -70,7 +70,7 @@ impl Replica {
         if let ReadOutcome::Done(outcome) = self.store.read(&command, stamp) {
             self.operations += 1;
             courier.counts.stale += 1;
-            courier.deliver(self.shard, view, parcel.origin, &outcome, true);
+            courier.deliver(self.shard, view, parcel.origin, &outcome, &command.operation);
             return true;
         }
         false
@@ -186,7 +186,13 @@ impl Replica {
                 match self.store.read_with(lookup, &command, runnable.running) {
                     ReadOutcome::Done(outcome) => {
                         courier.counts.follower += 1;
-                        courier.deliver(self.shard, view, parcel.origin, &outcome, true);
+                        courier.deliver(
+                            self.shard,
+                            view,
+                            parcel.origin,
+                            &outcome,
+                            &command.operation,
+                        );
                     }
                     ReadOutcome::Due => self.follower_reads.push_due(&parcel, &runnable),
                 }

@@ -46,7 +46,7 @@ impl Replica {
                     expires_at: None,
                     value: None,
                 };
-                courier.deliver(shard, view, origin, &outcome, false);
+                courier.deliver(shard, view, origin, &outcome, &command.operation);
             }
         }
     }
