@@ -127,7 +127,6 @@ fn a_script_that_never_ends_is_ended_and_the_next_one_runs() {
         "while true do pcall(function() while true do end end) end",
         "while true do redis.pcall('x', ':1\\r\\n') end",
         "while true do local s = ('x'):rep(1e6) end",
-        "local s, t = ('x'):rep(1e3):rep(1e4), {} for i = 1, 500 do t[i] = s end table.sort(t)",
     ] {
         scripts.time_limits = TimeLimits::default();
         let error = run(&mut scripts, text).expect_err(text);
@@ -137,6 +136,13 @@ fn a_script_that_never_ends_is_ended_and_the_next_one_runs() {
         let next = run(&mut scripts, "for i = 1, 100 do end return 1");
         assert_eq!(next.as_deref(), Ok(":1 "), "after {text}");
     }
+}
+
+/// Only in Lua is the time looked at. An error tells where it arose.
+#[test]
+fn a_sort_compares_in_lua_so_that_it_can_be_ended() {
+    let error = run(&mut unhurried(), "table.sort({1, 'a'})").expect_err("they have no order");
+    assert!(error.contains("prelude:") && error.contains("attempt to compare"), "{error}");
 }
 
 #[test]

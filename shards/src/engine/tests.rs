@@ -1,9 +1,12 @@
 //! One core by itself: what it tells others of what it hears.
 
 use super::Core;
-use super::frames::{FrameBuilder, Message, Messages};
+use super::frames::{FrameBuilder, Message, Messages, RepliesHeader};
+use super::journal::Journal;
 use crate::collections::{Action, Call, Kind, push_element};
-use crate::command::{Command, Expiry, LONG_BYTES_MIN, Operation, SetCondition, TakeOver};
+use crate::command::{
+    Command, Expiry, LONG_BYTES_MIN, Operation, SetCondition, TakeOver, VALUE_BYTES_MAX,
+};
 use crate::contract::{
     CoreConfig, DiskOperation, Durability, Input, LeaderView, Now, OutFrame, Outputs,
     SCRUB_PASS_MIN,
@@ -11,8 +14,10 @@ use crate::contract::{
 use crate::ids::{Address, CoreIndex, Millis, NodeId, ShardId, Term, Version};
 use crate::placement::Placement;
 use crate::reply::{Status, Token};
+use crate::reply_item::ReplyItem;
 use crate::request::RequestBatch;
 use crate::transaction::together;
+use crate::wal::Recovered;
 use crate::wal::tests::config;
 
 /// Whom a core of node 4, which has no replica of the shard, tells what a leader has told it.
@@ -97,6 +102,31 @@ fn set(value: &[u8], expiry: Expiry) -> Command<'_> {
     let condition = SetCondition::Always;
     let operation = Operation::Set { value, flags: 0, condition, expiry, return_old: false };
     Command { key: b"key", operation }
+}
+
+#[test]
+fn the_watermark_of_a_new_log_comes_from_the_seed_of_its_core() {
+    let [one, other] = [1, 2].map(|seed| {
+        let mut journal = Journal::new(&CoreConfig { seed, ..config() }, &Recovered::default());
+        let writer = journal.writer().expect("a log");
+        writer.want();
+        let Some(DiskOperation::Write { bytes, .. }) = writer.next_write() else { panic!("none") };
+        bytes[12..16].to_vec()
+    });
+    assert_ne!(one, other);
+}
+
+#[test]
+fn an_answer_that_is_longer_than_any_value_travels_between_cores() {
+    let value = vec![7; VALUE_BYTES_MAX + 14];
+    let item = ReplyItem { value: Some(&value), ..ReplyItem::bare(0, Status::Ok) };
+    let mut frame = FrameBuilder::default();
+    frame.reply(RepliesHeader { shard: ShardId(0), batch: 1, view: LeaderView::default() }, &item);
+    let (bytes, _) = frame.take(Vec::new());
+    let Some(Ok(Message::Replies(_, mut items))) = Messages::new(&bytes).next() else {
+        panic!("no replies")
+    };
+    assert!(items.next_reply().is_some_and(|read| read.is_ok_and(|read| read == item)));
 }
 
 #[test]
