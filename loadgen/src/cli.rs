@@ -101,8 +101,8 @@ pub struct Cli {
     #[arg(long, value_name = "TEXT", default_value = "key:")]
     pub key_prefix: String,
     /// Popularity of keys: uniform, zipf[:THETA], scrambled[:THETA] (YCSB's zipfian, with a longer
-    /// tail), latest[:THETA] (the newest key is the most
-    /// popular one), hot:FRACTION:SHARE (of keys, of requests).
+    /// tail), latest[:THETA] (the newest key is the most popular one), hot:FRACTION:SHARE (of keys,
+    /// of requests).
     #[arg(long, value_name = "NAME", default_value = "uniform")]
     pub distribution: Distribution,
     /// Length of values (B, KiB, MiB); between two bounds each key has a length of its own.

@@ -1,4 +1,4 @@
-//! Which key a request asks for: uniform, zipf or hot set, over a fixed number of keys.
+//! Which key a request asks for: uniform, zipf, YCSB's or hot set, over a fixed number of keys.
 //!
 //! Skewed distributions are drawn as a *rank* (0 is the most popular) and then scattered over the
 //! key space by a seeded permutation. Without it the popular keys would be neighbours, and a

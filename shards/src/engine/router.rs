@@ -290,8 +290,7 @@ impl Router {
         let Some(route) = self.routes.get_mut(usize::from(shard.0)) else { return false };
         let is_contrary = view.term < route.view.term
             || route.is_denied(view)
-            || view.term == route.view.term
-                && route.view.leader.is_some_and(|_| view != route.view);
+            || view.term == route.view.term && route.view.leader.is_some() && view != route.view;
         let before = route.earlier.filter(|(earlier, _)| *earlier == view);
         route.earlier = is_contrary.then_some(before.unwrap_or((view, now)));
         route.earlier.is_some_and(|(_, since)| now.0 - since.0 >= INSISTENCE.0)

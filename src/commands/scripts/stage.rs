@@ -7,7 +7,7 @@
 use proto::notes::Call;
 use proto::resp::request::{Parsed, RequestParser};
 use proto::resp::{Version as Resp, encode};
-use shards::collections::{ANSWER_BYTES_MAX, Action, Call as CollectionCall, Elements, Kind};
+use shards::collections::{Action, Call as CollectionCall, Elements, Kind, answer_bytes};
 use shards::command::{Command, Expiry, Operation, SetCondition};
 use shards::ids::{Index, Millis, Version};
 use shards::reply::{Reply, Status};
@@ -276,11 +276,8 @@ impl<'f> Stage<'f> {
             return Ok((0, Vec::new()));
         };
         let answer = outcome.value.unwrap_or_default();
-        self.asked_bytes += match outcome.status {
-            // So much was put together before it was given up.
-            Status::Overflow => ANSWER_BYTES_MAX,
-            _ => answer.len().max(NAME_BYTES * call.elements.count()),
-        };
+        self.asked_bytes +=
+            answer_bytes(outcome.status, outcome.value).max(NAME_BYTES * call.elements.count());
         match outcome.status {
             Status::Ok | Status::NotFound if self.asked_bytes <= FOUND_BYTES_MAX => {
                 Ok((outcome.number as i64, answer.to_vec()))
