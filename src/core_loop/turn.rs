@@ -218,6 +218,9 @@ impl State {
                     restored += 1;
                     tracing::debug!(%shard, %index, "restored from a snapshot");
                 }
+                Event::ClockStepped(shard, step) => {
+                    tracing::debug!(%shard, step_ms = step.0, "goes on from the wall clock");
+                }
                 Event::LeftBehind(shard, node) => {
                     self.counters.followers_left_behind += 1;
                     tracing::warn!(%shard, %node, "writes wait no longer for a slow follower");

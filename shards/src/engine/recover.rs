@@ -81,9 +81,7 @@ impl Core {
         let salvaged =
             self.with_replica(shard, outputs, |replica, courier| match replica.view().leader {
                 Some(_) => Err("its replica here knows a leader"),
-                None => {
-                    replica.salvage(settings, now, courier).map(|store| (store, replica.term()))
-                }
+                None => replica.salvage(settings, courier).map(|store| (store, replica.term())),
             });
         let (salvaged, own_term) = match salvaged {
             Some(result) => result?,

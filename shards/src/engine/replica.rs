@@ -38,6 +38,7 @@ mod retention;
 mod salvage;
 #[cfg(test)]
 mod tests;
+mod timekeeping;
 mod touching;
 mod waiting;
 mod watching;
@@ -62,6 +63,7 @@ use self::office::{CAUGHT_UP_ENTRIES, SILENT_TICKS_MAX, heartbeat_ticks};
 use self::pacing::Pacing;
 use self::quarantine::Quarantine;
 pub use self::ready::Persisting;
+use self::timekeeping::Timekeeping;
 use self::touching::TOUCHES_PER_TICK;
 use self::waiting::SpareLists;
 use super::follower_reads::FollowerReads;
@@ -115,6 +117,7 @@ pub struct Replica {
     log: RaftLog,
     store: Box<Store>,
     clock: ShardClock,
+    timekeeping: Timekeeping,
     applied: (Index, Term),
     stopped: Option<String>,
     led_term: Option<Term>,
@@ -252,7 +255,9 @@ impl Replica {
 
     /// A replica with nothing, which waits for the leader to take it in.
     pub fn join(config: &CoreConfig, now: Now, shard: ShardId, me: ReplicaId) -> Self {
-        Self::start(config, now, shard, me, RaftLog::joining(), None)
+        let mut replica = Self::start(config, now, shard, me, RaftLog::joining(), None);
+        replica.clock = ShardClock::after_gap(replica.store.stamp(), now);
+        replica
     }
 
     /// A replica that comes back with its log.
@@ -276,7 +281,7 @@ impl Replica {
         let log = RaftLog::recovered(applied, hard_state, conf_state, entries);
         let mut replica = Self::start(config, now, shard, record.id, log, formation);
         replica.store = store;
-        replica.clock = ShardClock::resume(replica.store.stamp(), now);
+        replica.clock = ShardClock::after_gap(replica.store.stamp(), now);
         // The first tick may come at once, and is none.
         let is_mute = !is_alone && !defect::is(Defect::VoteRightAfterRestart);
         replica.muted_ticks = if is_mute { config.election_ticks + 1 } else { 0 };
@@ -320,6 +325,7 @@ impl Replica {
             log,
             store: Box::new(Store::new(settings)),
             clock: ShardClock::at_wall_clock(now),
+            timekeeping: Timekeeping::new(now),
             applied,
             stopped: None,
             led_term: None,
@@ -518,6 +524,7 @@ impl Replica {
             self.take_append_response(&message);
         }
         self.hear_lacked(&message);
+        self.hear_time(&message, !last_data.is_empty());
         self.log.lay_aside(&mut message.entries);
         if let Some(last) = message.entries.last_mut().filter(|_| !last_data.is_empty()) {
             last.data = self.log.lay_shared_aside(Index(last.index), Term(last.term), last_data);
@@ -752,7 +759,9 @@ impl Replica {
             }
             if self.leads() {
                 self.announced_bytes = 0;
-                self.follow_log(now);
+                if self.led_term != Some(Term(self.raw.raft.term)) {
+                    self.take_over_time(now, courier);
+                }
                 // Rounds first: an entry that bars reads must be proposed after they came in, and
                 // their index must lie before it.
                 self.start_reads(now, courier);
@@ -800,23 +809,6 @@ impl Replica {
         serves || !self.follower_reads.is_empty() || self.has_ready()
     }
 
-    /// A new leader's clock goes on from the last stamp in its log, also where that is not applied
-    /// yet. Until then it may still run by this node's wall clock, hours ahead of the stamps that
-    /// the deadlines in the log count from.
-    fn follow_log(&mut self, now: Now) {
-        if self.led_term == Some(Term(self.raw.raft.term)) {
-            return;
-        }
-        if defect::is(Defect::NoTimeSinceOwnStamp) {
-            self.clock.follow(self.store.stamp(), now);
-        }
-        if let Some(stamp) = self.log.last_unapplied_stamp()
-            && !defect::is(Defect::NewLeaderByOwnClock)
-        {
-            self.clock.go_on_from(stamp, now);
-        }
-    }
-
     /// Whether it would propose an entry: commands wait for one, or reads for its stamp.
     pub fn has_to_propose(&self) -> bool {
         self.leads() && (self.wants_stamp() || self.has_commands_to_propose())
@@ -860,6 +852,7 @@ impl Replica {
             let data = self.log.lay_data_aside(index, term, data);
             self.propose(data);
             self.stamp_wanted = false;
+            self.clock.close_gap();
             (self.removal_wanted, self.removal_allowed) = (false, false);
             self.reads.stamped(index);
             let has_riders =

@@ -5,8 +5,8 @@
 //! one part in 101, until they meet. It never runs faster than the monotonic clock: then a key
 //! with a time to live of T lives at least T and, under one leader, at most T × 1.01 by the
 //! monotonic clock, whatever the wall clock does. What it lags behind the wall clock it keeps
-//! until [`ShardClock::step_forward`], which is for the day when every replica has restarted;
-//! absolute deadlines then come late by as much, never early.
+//! until a majority has restarted (`engine/replica/timekeeping.rs`); absolute deadlines come late
+//! by as much until then, never early.
 //!
 //! A follower sets its clock by the stamps it applies and lets it run in between, so a new leader
 //! goes on from there, and an outage counts as time passed. For this a leader with nothing to do
@@ -33,6 +33,8 @@ pub struct ShardClock {
     anchor_ns: u64,
     /// The latest stamp that was applied; zero where the clock knows none.
     stamp: Millis,
+    /// Whether it has been without news of a leader's time since its replica started.
+    has_gap: bool,
 }
 
 impl ShardClock {
@@ -41,13 +43,41 @@ impl ShardClock {
         ShardClock { stamp: Millis(0), ..Self::resume(now.wall, now) }
     }
 
-    /// The clock of a replica that knows `stamp` from its log or a snapshot.
-    pub fn resume(stamp: Millis, now: Now) -> Self {
+    fn resume(stamp: Millis, now: Now) -> Self {
         ShardClock {
             shard_ns: u128::from(stamp.0) * NANOS_PER_MILLI,
             anchor_ns: now.monotonic.0,
             stamp,
+            has_gap: false,
         }
+    }
+
+    /// The clock of a replica that starts, and knows `stamp` from its log: zero for none. How long
+    /// ago that was made it does not know.
+    pub fn after_gap(stamp: Millis, now: Now) -> Self {
+        let mut clock = ShardClock { has_gap: true, ..Self::at_wall_clock(now) };
+        clock.restore(stamp, now);
+        clock
+    }
+
+    /// Goes on from the stamp of a store that was restored. Zero is no stamp, and not 1970.
+    pub fn restore(&mut self, stamp: Millis, now: Now) {
+        self.set(if stamp == Millis(0) { now.wall } else { stamp }, now);
+        self.stamp = stamp;
+    }
+
+    fn set(&mut self, time: Millis, at: Now) {
+        (self.shard_ns, self.anchor_ns) = (u128::from(time.0) * NANOS_PER_MILLI, at.monotonic.0);
+    }
+
+    /// Whether an unknown time has passed that it has not counted.
+    pub fn has_gap(&self) -> bool {
+        self.has_gap
+    }
+
+    /// A leader has made a stamp just now, which this clock is going to go on from.
+    pub fn close_gap(&mut self) {
+        self.has_gap = false;
     }
 
     /// The running shard time. It never goes back.
@@ -60,39 +90,42 @@ impl ShardClock {
         Millis(u64::try_from(self.shard_ns / NANOS_PER_MILLI).unwrap_or(u64::MAX))
     }
 
-    /// Takes a stamp that was applied here while another replica leads: the clock goes on from
-    /// it, even if it had run ahead of it. So it does where the stamp is the last one once more: it
-    /// says that no time has passed for the leader since. An earlier one is ignored.
-    pub fn follow(&mut self, stamp: Millis, now: Now) {
+    /// Takes a stamp that was applied here while another replica leads, and had arrived by `since`:
+    /// the clock goes on from it, even if it had run ahead of it. So it does where the stamp is the
+    /// last one once more: it says that no time has passed for the leader since. An earlier one is
+    /// ignored.
+    pub fn follow(&mut self, stamp: Millis, since: Now) {
         let is_again = stamp == self.stamp && !defect::is(Defect::NoTimeSinceOwnStamp);
         if stamp > self.stamp || is_again {
-            *self = Self::resume(stamp, now);
+            self.set(stamp, since);
+            self.stamp = stamp;
         }
     }
 
     /// Takes a stamp that was applied here while this replica leads: its own stamps lie behind its
     /// running clock and leave it alone; one of an earlier leader may move the clock forward.
     pub fn raise_to(&mut self, stamp: Millis, now: Now) {
-        if stamp > self.running(now) {
-            *self = Self::resume(stamp, now);
+        if self.advance_to(stamp, now) > Millis(0) {
+            self.stamp = stamp;
         }
         if !defect::is(Defect::NoTimeSinceOwnStamp) {
             self.stamp = self.stamp.max(stamp);
         }
     }
 
-    /// Goes on from a stamp that this replica, which begins to lead, has in its log and has not
-    /// applied yet, even if the clock had run ahead of it.
-    pub fn go_on_from(&mut self, stamp: Millis, now: Now) {
-        *self = ShardClock { stamp: self.stamp, ..Self::resume(stamp.max(self.stamp), now) };
+    /// Goes on from a stamp that this replica has had in its log `since` and has not applied yet,
+    /// even if the clock had run ahead of it.
+    pub fn go_on_from(&mut self, stamp: Millis, since: Now) {
+        self.set(stamp.max(self.stamp), since);
     }
 
-    /// Moves forward to the wall clock, if that is later. Entries may thereby expire before their
-    /// time by the monotonic clock: only for when every replica has restarted, so that nobody
-    /// knows how much time has passed but the wall clock.
-    pub fn step_forward(&mut self, now: Now) {
-        let running = self.running(now);
-        *self = ShardClock { stamp: self.stamp, ..Self::resume(running.max(now.wall), now) };
+    /// Moves forward to `time`, if that is later, and says by how much.
+    pub fn advance_to(&mut self, time: Millis, now: Now) -> Millis {
+        let step = time.0.saturating_sub(self.running(now).0);
+        if step > 0 {
+            self.set(time, now);
+        }
+        Millis(step)
     }
 }
 
@@ -208,7 +241,7 @@ mod tests {
         for stamp in [Millis(START - HOUR), Millis(START), Millis(START + HOUR)] {
             let mut fresh = ShardClock::at_wall_clock(now(0, 0));
             let mut stepped = ShardClock::resume(Millis(1_000), now(0, 0));
-            stepped.step_forward(now(0, 0));
+            stepped.advance_to(Millis(START), now(0, 0));
             for clock in [&mut fresh, &mut stepped] {
                 clock.running(now(10, 0));
                 clock.follow(stamp, now(10, 0));
@@ -243,11 +276,11 @@ mod tests {
     }
 
     #[test]
-    fn only_a_step_forward_follows_the_wall_clock_at_once() {
+    fn a_clock_is_advanced_at_once_and_never_set_back_by_that() {
         let mut clock = ShardClock::resume(Millis(1_000), now(0, 0));
-        clock.step_forward(now(10, 0));
+        clock.advance_to(Millis(START + 10), now(10, 0));
         assert_eq!(clock.running(now(10, 0)), Millis(START + 10));
-        clock.step_forward(now(20, -(HOUR as i64)));
+        clock.advance_to(Millis(START - HOUR), now(20, -(HOUR as i64)));
         assert_eq!(clock.running(now(20, 0)), Millis(START + 19), "slower by one part in 101");
     }
 }

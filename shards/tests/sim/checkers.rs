@@ -190,7 +190,7 @@ impl Checkers {
                 self.recovered.insert(*shard, *epoch);
             }
             Event::RecoverRefused(..) => {}
-            Event::LostLeadership(..) | Event::LeaderChanged(..) => {}
+            Event::LostLeadership(..) | Event::LeaderChanged(..) | Event::ClockStepped(..) => {}
         }
     }
 

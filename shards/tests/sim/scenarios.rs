@@ -550,10 +550,15 @@ pub const SEEN_ABSENT_BEFORE_HANDING_OVER: Scenario = Scenario {
     play: |variant| {
         let mut stage = Stage::settled(quiet())?;
         stage.pass(variant * TICK_NS / 4)?;
+        stage.block(&[1], &[2, 3]);
         stage.ask_anew(1, set("mortal", Some(300 * MILLI)));
-        stage.pass(305 * MILLI)?;
+        stage.pass(50 * MILLI)?;
+        stage.unblock(&[1], &[2, 3]);
+        stage.pass(255 * MILLI)?;
         stage.ask_anew(1, Input::Get);
         stage.pass(3 * MILLI)?;
+        // The old leader's vote would tell the time.
+        stage.block(&[2], &[1]);
         stage.transfer(1, 2);
         let met = stage.pass_until(50 * MILLI, |stage| stage.leads(2))?;
         stage.ask_anew(2, Input::Get);

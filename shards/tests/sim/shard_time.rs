@@ -4,11 +4,12 @@
 //! key is written or while it lives, and leaders change between nodes whose clocks differ by an
 //! hour. A key lives its time to live and at most a hundredth and a second more. An absolute
 //! deadline is a point of shard time, which began with the first leader's wall clock: a step moves
-//! it for nobody, and no leader reaches it before its time.
+//! it for nobody, and no leader reaches it before its time. No restart makes it late.
 //!
 //! The nodes' monotonic clocks run as the world's does; how they drift is drawn by the seeds.
 
 use shards::command::{Command, ExpireCondition, Expiry, Operation};
+use shards::contract::Durability;
 use shards::ids::{Millis, NodeId};
 use shards::reply::Token;
 use shards::request::{ReadFrom, RequestBatch};
@@ -18,7 +19,7 @@ use history::register::Input;
 use crate::options::{MILLI, Options, SECOND};
 use crate::scenarios::{SHARD, Stage, at, quiet, set};
 use crate::workload::{NOBODY, key_name};
-use crate::world::{Loss, Mail};
+use crate::world::{Event, Loss, Mail};
 
 const HOUR_MS: i64 = 3_600_000;
 const DAYS_MS: i64 = 30 * 24 * HOUR_MS;
@@ -204,4 +205,114 @@ fn an_absolute_deadline_that_has_passed_ends_a_life_at_once() {
     let past = Millis(stage.world.wall_ms() - 1_000);
     expire_at(&mut stage, 1, past);
     assert_eq!(is_there(&mut stage, 1), Some(false));
+}
+
+/// How long shards are idle, or nodes down, where a clock could lose that time.
+const LONG_NS: u64 = 40 * SECOND;
+
+fn settled_as(durability: Durability, nodes: usize) -> Stage {
+    let options = Options { durability, cores: vec![1; nodes], replicas: nodes as _, ..quiet() };
+    Stage::settled(options).expect("node 1 leads")
+}
+
+/// Crashes nodes together, starts them after `down`, and waits until node 1 leads.
+fn restart(stage: &mut Stage, nodes: &[u16], down: u64) {
+    for &node in nodes {
+        stage.world.crash(NodeId(node), Loss::Memory);
+        stage.world.schedule(stage.world.now + down, Event::Boot(NodeId(node)));
+    }
+    stage.pass(down + 5 * SECOND).expect("no violation");
+    assert!(stage.leads(1), "the preferred leader leads again");
+}
+
+fn write_for_ever(stage: &mut Stage) {
+    stage.ask_anew(1, set("value", None));
+    stage.pass(ANSWER_NS).expect("no violation");
+}
+
+/// Shard time is the world's, to within a tenth of a second.
+fn check_on_time(context: &str, stage: &mut Stage, node: u16) {
+    write(stage, node, 3_600 * SECOND);
+    let (written, away) = (stage.world.now, SECOND);
+    expire_at(stage, node, Millis(stage.world.wall_ms() + away / MILLI));
+    let (seen, gone) = life_of(stage, node, written, away);
+    assert!(gone + GRAIN_NS >= away && seen <= away + 100 * MILLI, "{context}: {seen}, {gone} ns");
+}
+
+#[test]
+fn restarts_of_a_shard_that_is_idle_or_was_never_written_make_no_deadline_late() {
+    for durability in [Durability::Memory, Durability::Fsync] {
+        for is_written in [false, true] {
+            for order in [&[1][..], &[2, 3, 1], &[1, 2, 3, 1, 2, 3]] {
+                let mut stage = settled_as(durability, 3);
+                if is_written {
+                    write_for_ever(&mut stage);
+                }
+                stage.pass(LONG_NS).expect("no violation");
+                for &node in order {
+                    restart(&mut stage, &[node], SECOND);
+                }
+                let context = format!("{durability:?}, written {is_written}, {order:?}");
+                check_on_time(&context, &mut stage, 1);
+            }
+        }
+    }
+}
+
+#[test]
+fn time_passes_while_all_nodes_or_most_are_down() {
+    for (nodes, down) in [(1, &[1][..]), (3, &[1, 2, 3]), (3, &[1, 2]), (3, &[2, 3])] {
+        let mut stage = settled_as(Durability::Fsync, nodes);
+        write(&mut stage, 1, LONG_NS / 2);
+        restart(&mut stage, down, LONG_NS);
+        let context = format!("{down:?} of {nodes}");
+        assert_eq!(is_there(&mut stage, 1), Some(false), "{context}: it has outlived its time");
+        check_on_time(&context, &mut stage, 1);
+    }
+}
+
+#[test]
+fn a_failover_loses_no_time() {
+    let mut stage = settled(&[]);
+    write(&mut stage, 1, 3_600 * SECOND);
+    // The others have that entry, and do not know yet that it is committed.
+    stage.world.crash(NodeId(1), Loss::Everything);
+    stage.pass(2 * SECOND).expect("no violation");
+    check_on_time("behind a crash", &mut stage, 2);
+}
+
+#[test]
+fn a_restart_with_a_fast_wall_clock_expires_nothing_while_one_voter_knows_better() {
+    let time_to_live = 30 * SECOND;
+    for (restarted, fast) in [(&[1][..], &[1, 2, 3][..]), (&[1, 2, 3], &[1]), (&[1, 2, 3], &[2])] {
+        for down in [MILLI, SECOND] {
+            let mut stage = settled_as(Durability::Fsync, 3);
+            let written = stage.world.now;
+            write(&mut stage, 1, time_to_live);
+            step_clocks(&mut stage, fast, HOUR_MS);
+            restart(&mut stage, restarted, down);
+            let life = life_of(&mut stage, 1, written, time_to_live);
+            check_life(&format!("{restarted:?} restart, {fast:?} are fast"), life, time_to_live);
+        }
+    }
+}
+
+#[test]
+fn nodes_that_restart_one_by_one_with_fast_wall_clocks_expire_nothing_early() {
+    let time_to_live = 60 * SECOND;
+    for durability in [Durability::Memory, Durability::Fsync] {
+        let mut stage = settled_as(durability, 3);
+        let written = stage.world.now;
+        write(&mut stage, 1, time_to_live);
+        step_clocks(&mut stage, &[1, 2, 3], HOUR_MS);
+        for node in [2, 3, 1] {
+            restart(&mut stage, &[node], SECOND);
+            stage.pass(5 * SECOND).expect("no violation");
+        }
+        check_life(
+            &format!("{durability:?}"),
+            life_of(&mut stage, 1, written, time_to_live),
+            time_to_live,
+        );
+    }
 }

@@ -192,6 +192,16 @@ impl Workload {
         self.is_stopped = true;
     }
 
+    /// A shard's time has stepped forward, as it does when a majority has restarted: what was
+    /// written before may end so much earlier.
+    pub fn shorten_lives(&mut self, shard: ShardId, step: u64) {
+        for record in self.records.iter_mut().filter(|record| record.shard == shard) {
+            if let Input::Set { lives: Some(lives), .. } = &mut record.operation.input {
+                *lives = lives.saturating_sub(step);
+            }
+        }
+    }
+
     /// Judges the whole history. Returns how many keys had too many requests of unknown outcome to
     /// tell.
     pub fn judge(&self, keys: Keys) -> Result<u64, String> {

@@ -462,6 +462,9 @@ impl World {
             let seats = &self.processes[usize::from(at.node.0) - 1].seats;
             let core = seats.get(usize::from(at.core.0)).map(|seat| &seat.core);
             self.checkers.event(at, life, &event, core);
+            if let shards::contract::Event::ClockStepped(shard, step) = event {
+                self.workload.shorten_lives(shard, step.0 * MILLI);
+            }
         }
         for reply in &outputs.replies.headers {
             self.trace.update(format!("{reply:?}").as_bytes());

@@ -190,7 +190,7 @@ impl Replica {
         if self.leads() {
             self.clock.raise_to(reader.stamp(), now);
         } else {
-            self.clock.follow(reader.stamp(), now);
+            self.clock.follow(reader.stamp(), self.timekeeping.grew_at);
         }
         let expires_by = match defect::is(Defect::ExpiryByLocalClock) {
             true => now.wall,

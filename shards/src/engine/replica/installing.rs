@@ -20,7 +20,7 @@ use crate::engine::Courier;
 use crate::engine::journal::Journal;
 use crate::ids::{Formation, Index, Term};
 use crate::reply::Status;
-use crate::store::{ShardClock, Store};
+use crate::store::Store;
 use crate::wal::CheckpointHead;
 
 /// A snapshot that has arrived whole and waits for raft-rs to accept it.
@@ -109,7 +109,8 @@ impl Replica {
         self.store.replace_with(*staged.store);
         // The snapshot stands for what was not applied yet, too.
         self.backlog = Backlog::behind(index);
-        self.clock = ShardClock::resume(self.store.stamp(), now);
+        self.clock.restore(self.store.stamp(), now);
+        self.timekeeping.grew_at = now;
         self.formation = Some(staged.formation);
         self.applied = (index, term);
         // raft-rs counts a snapshot as applied only when it is told so, and takes the word for it

@@ -117,6 +117,12 @@ impl Replica {
         }
         let snapshot = self.restored.take();
         let last_entry = self.record_entries(journal, courier);
+        if last_entry.is_some() {
+            self.timekeeping.grew_at = now;
+        }
+        if !leads {
+            self.tell_time(now);
+        }
         let has_promised = self.record_hard_state(journal);
         let must_persist = snapshot.is_some() || last_entry.is_some() || has_promised;
         let awaits_disk = self.awaits_disk && !defect::is(Defect::SkippedSync);

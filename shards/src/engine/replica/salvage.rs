@@ -3,7 +3,6 @@
 use raft::eraftpb::EntryType;
 
 use super::Replica;
-use crate::contract::Now;
 use crate::engine::Courier;
 use crate::entry::EntryReader;
 use crate::ids::{Index, NodeId, ReplicaId, Term, Version};
@@ -43,7 +42,6 @@ impl Replica {
     pub fn salvage(
         &mut self,
         settings: StoreSettings,
-        now: Now,
         courier: &mut Courier<'_>,
     ) -> Result<Option<(Box<Store>, ShardClock)>, &'static str> {
         if self.stopped.is_some() {
@@ -53,7 +51,7 @@ impl Replica {
         let Some(epoch) = self.formation.as_ref().map(|formation| formation.epoch) else {
             return Ok(None);
         };
-        let (store, clock) = (&mut self.store, &mut self.clock);
+        let (store, clock, grew_at) = (&mut self.store, &mut self.clock, self.timekeeping.grew_at);
         self.log.with_unapplied(|entries| {
             for entry in entries.filter(|entry| !entry.data.is_empty()) {
                 if entry.entry_type != EntryType::EntryNormal {
@@ -62,7 +60,7 @@ impl Replica {
                 let Ok(reader) = EntryReader::new(entry.data) else {
                     return Err("an entry of its log cannot be read");
                 };
-                clock.follow(reader.stamp(), now);
+                clock.follow(reader.stamp(), grew_at);
                 upkeep::begin_entry(store, reader.opening(), reader.work());
                 for (ordinal, command) in reader.commands().enumerate() {
                     let version = Version::new(epoch, Index(entry.index), ordinal);
