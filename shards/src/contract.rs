@@ -286,8 +286,8 @@ pub enum Event {
     Promoted(ShardId),
     /// A snapshot was restored up to this index.
     SnapshotRestored(ShardId, Index),
-    /// The new leader has moved shard time forward by so much, to the wall clock: neither it nor a
-    /// voter has counted the time since the last stamp.
+    /// The new leader has moved shard time forward by so much, to the wall clock at most: it was
+    /// down, and no voter has counted the time since the last stamp.
     ClockStepped(ShardId, Millis),
     /// Writes have waited for the follower on this node, and do not for a while: it is too slow.
     LeftBehind(ShardId, NodeId),

@@ -190,7 +190,7 @@ impl State {
 
     /// What concerns many shards at once, as after a start, is one line and not one each.
     fn take_events(&mut self) {
-        let (mut formed, mut led, mut lost) = (0, 0, 0);
+        let (mut formed, mut led, mut lost, mut step_ms) = (0, 0, 0, 0);
         let (mut joining, mut restored, mut promoted) = (0, 0, 0);
         for event in self.outputs.events.drain(..) {
             match event {
@@ -219,7 +219,8 @@ impl State {
                     tracing::debug!(%shard, %index, "restored from a snapshot");
                 }
                 Event::ClockStepped(shard, step) => {
-                    tracing::debug!(%shard, step_ms = step.0, "goes on from the wall clock");
+                    step_ms = step_ms.max(step.0);
+                    tracing::debug!(%shard, step_ms = step.0, "shard time steps forward");
                 }
                 Event::LeftBehind(shard, node) => {
                     self.counters.followers_left_behind += 1;
@@ -255,6 +256,9 @@ impl State {
         let core = self.here.core;
         if formed + led + lost > 0 {
             tracing::info!(%core, formed, led, lost, "shards formed; leaderships won and lost");
+        }
+        if step_ms >= 1_000 {
+            tracing::info!(%core, step_ms, "shard time makes up for an outage");
         }
         if joining + restored + promoted > 0 {
             tracing::info!(%core, joining, restored, promoted, "replicas on their way to a voter");

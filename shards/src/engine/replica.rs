@@ -524,7 +524,7 @@ impl Replica {
             self.take_append_response(&message);
         }
         self.hear_lacked(&message);
-        self.hear_time(&message, !last_data.is_empty());
+        self.hear_time(&message);
         self.log.lay_aside(&mut message.entries);
         if let Some(last) = message.entries.last_mut().filter(|_| !last_data.is_empty()) {
             last.data = self.log.lay_shared_aside(Index(last.index), Term(last.term), last_data);
@@ -697,6 +697,7 @@ impl Replica {
             self.tick_pacing(now.monotonic, courier);
             self.tick_membership(avoid);
             self.tick_preference(avoid, is_draining);
+            self.tick_time();
             let running = self.clock.running(now);
             let next_due = self.store.next_due();
             self.removal_wanted |= self.store.is_above_limit();
@@ -852,7 +853,6 @@ impl Replica {
             let data = self.log.lay_data_aside(index, term, data);
             self.propose(data);
             self.stamp_wanted = false;
-            self.clock.close_gap();
             (self.removal_wanted, self.removal_allowed) = (false, false);
             self.reads.stamped(index);
             let has_riders =

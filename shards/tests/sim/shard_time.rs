@@ -316,3 +316,36 @@ fn nodes_that_restart_one_by_one_with_fast_wall_clocks_expire_nothing_early() {
         );
     }
 }
+
+#[test]
+fn a_survivor_that_lacks_the_last_entry_loses_no_time_for_the_others() {
+    let mut stage = settled_as(Durability::Fsync, 3);
+    write_for_ever(&mut stage);
+    stage.block(&[1], &[3]);
+    write(&mut stage, 1, LONG_NS / 2);
+    for node in [1, 2] {
+        stage.world.crash(NodeId(node), Loss::Memory);
+    }
+    drop(stage.world.take_held(at(3)));
+    stage.unblock(&[1], &[3]);
+    restart(&mut stage, &[1], LONG_NS);
+    assert_eq!(is_there(&mut stage, 1), Some(false));
+    check_on_time("two of three", &mut stage, 1);
+}
+
+#[test]
+fn a_follower_that_catches_up_with_an_idle_shard_learns_the_time() {
+    let mut stage = settled_as(Durability::Fsync, 3);
+    write_for_ever(&mut stage);
+    for node in [2, 3] {
+        stage.world.crash(NodeId(node), Loss::Memory);
+        stage.pass(3 * SECOND).expect("no violation");
+        write_for_ever(&mut stage);
+        restart(&mut stage, &[node], LONG_NS);
+    }
+    // Their wall clocks are of no use then.
+    step_clocks(&mut stage, &[2, 3], HOUR_MS);
+    stage.world.crash(NodeId(1), Loss::Memory);
+    stage.pass(2 * SECOND).expect("no violation");
+    check_on_time("behind two that were away", &mut stage, 2);
+}

@@ -116,10 +116,8 @@ impl Replica {
             return;
         }
         let snapshot = self.restored.take();
+        self.note_stamps(now);
         let last_entry = self.record_entries(journal, courier);
-        if last_entry.is_some() {
-            self.timekeeping.grew_at = now;
-        }
         if !leads {
             self.tell_time(now);
         }

@@ -6,14 +6,15 @@
 //!
 //! - A voter whose log ends where the candidate's does counts from the same stamp, and cannot have
 //!   counted more time than has passed. The new leader takes the latest of such clocks.
-//! - If it and all who elected it have started anew since they last saw a leader stamp an entry,
-//!   nobody has counted. Then it goes on from the *earliest* of their wall clocks, so that a single
-//!   wrong one expires nothing.
+//! - A leader that has not seen an entry stamped since it started has counted nothing. It goes on
+//!   from the *earliest* of its wall clock and of what its voters believe: their shard time where
+//!   they have counted, else their wall clock. So a single wrong wall clock expires nothing.
 //!
 //! A vote that tells nothing, as those of older builds, rules the second out. Neither can set a
 //! clock back, and both happen before a leader stamps its first entry.
 
-use raft::eraftpb::{Message, MessageType};
+use raft::eraftpb::{Entry, EntryType, Message, MessageType};
+use raft::{ProgressState, StateRole};
 
 use super::Replica;
 use crate::contract::{Event, Now};
@@ -52,8 +53,10 @@ impl Testimony {
 /// What a replica knows of the time beside its clock.
 #[derive(Debug)]
 pub(super) struct Timekeeping {
-    /// Since when the log has been as it is. Every stamp in it was made before.
+    /// When the log got its last stamp. Every stamp in it was made before.
     pub grew_at: Now,
+    /// Members that were in step with this leader at the last tick.
+    in_step: usize,
     /// The votes of its last campaign: whose, and what each told.
     votes: Vec<(u64, Option<Testimony>)>,
     /// The term of that campaign, and where the log ended during it.
@@ -62,7 +65,12 @@ pub(super) struct Timekeeping {
 
 impl Timekeeping {
     pub fn new(now: Now) -> Self {
-        Timekeeping { grew_at: now, votes: Vec::new(), campaign: (Term(0), (Index(0), Term(0))) }
+        Timekeeping {
+            grew_at: now,
+            in_step: 0,
+            votes: Vec::new(),
+            campaign: (Term(0), (Index(0), Term(0))),
+        }
     }
 }
 
@@ -106,22 +114,32 @@ impl Replica {
         }
     }
 
-    /// Takes what a message says of the time, before raft-rs sees it. `has_last_data` tells
-    /// whether the data of its last entry has come apart.
-    pub(super) fn hear_time(&mut self, message: &Message, has_last_data: bool) {
-        if self.clock.has_gap()
-            && let Some(last) = message.entries.last()
-            && last.index > message.commit
-            && last.term == message.term
-            && last.entry_type() == raft::eraftpb::EntryType::EntryNormal
-            && (has_last_data || !last.data.is_empty())
-        {
-            // Its leader has stamped it just now, or it would be committed.
+    /// Looks at the entries that are about to go into the log.
+    pub(super) fn note_stamps(&mut self, now: Now) {
+        let raft = &self.raw.raft;
+        let is_stamped = |entry: &&Entry| {
+            !entry.data.is_empty() && entry.entry_type == EntryType::EntryNormal as i32
+        };
+        let Some(last) = raft.raft_log.unstable.entries.iter().rfind(is_stamped) else { return };
+        self.timekeeping.grew_at = now;
+        // Its leader has stamped it just now, or it would be committed.
+        if last.index > raft.raft_log.committed && last.term == raft.term {
             self.clock.close_gap();
         }
+    }
+
+    /// A follower that has caught up has set its clock by old stamps, and gets a new one.
+    pub(super) fn tick_time(&mut self) {
+        let members = self.raw.raft.prs().iter();
+        let in_step = members.filter(|(_, it)| it.state == ProgressState::Replicate).count();
+        let before = std::mem::replace(&mut self.timekeeping.in_step, in_step);
+        self.stamp_wanted |= in_step > before && self.store.stamp() > Millis(0);
+    }
+
+    /// Takes what a vote says of the time, before raft-rs sees it.
+    pub(super) fn hear_time(&mut self, message: &Message) {
         let raft = &self.raw.raft;
-        if is_vote(message) && raft.state == raft::StateRole::Candidate && message.term == raft.term
-        {
+        if is_vote(message) && raft.state == StateRole::Candidate && message.term == raft.term {
             let campaign = (Term(raft.term), self.log_end());
             let is_voter = raft.prs().conf().voters().contains(message.from);
             let votes = &mut self.timekeeping.votes;
@@ -140,6 +158,8 @@ impl Replica {
             self.clock.follow(self.store.stamp(), now);
         }
         self.clock = self.clock_at_log_end();
+        // Who is in step by the first tick had little to catch up with.
+        self.timekeeping.in_step = usize::MAX;
         let (term, log_end) = self.timekeeping.campaign;
         let mut votes = std::mem::take(&mut self.timekeeping.votes);
         // An only voter has had none in this term.
@@ -152,14 +172,15 @@ impl Replica {
             self.clock.advance_to(testimony.running, now);
         }
         let own = self.clock.has_gap().then_some(now.wall);
-        // `None` is less than any time: one clock without a gap, and there is no step.
-        let earliest = told().map(|testimony| testimony?.wall).fold(own, Ord::min);
+        let belief = |it: &Testimony| it.wall.unwrap_or(it.running);
+        // `None` is less than any time.
+        let earliest = told().map(|testimony| testimony.map(belief)).fold(own, Ord::min);
         if let Some(step) = earliest.map(|wall| self.clock.advance_to(wall, now))
             && step > Millis(0)
         {
             courier.event(Event::ClockStepped(self.shard, step));
         }
         // The followers' clocks are set by stamps, and an idle shard would make none.
-        self.stamp_wanted |= self.clock.has_gap() || self.log.last_unapplied_stamp().is_some();
+        self.stamp_wanted |= self.clock.has_gap();
     }
 }
