@@ -205,12 +205,13 @@ impl Channel {
                 continue;
             }
             let oldest = self.next_opaque.wrapping_sub(self.in_flight.len() as u32);
-            let ticket = self.in_flight.pop_front().ok_or(ChannelError::Unasked)?;
+            let &ticket = self.in_flight.front().ok_or(ChannelError::Unasked)?;
             if let Some(got) = opaque
                 && got != oldest
             {
                 return Err(ChannelError::OutOfOrder { expected: oldest, got });
             }
+            self.in_flight.pop_front();
             let Some(ticket) = ticket else {
                 if self.is_held() {
                     self.heed(range)?;
@@ -305,6 +306,7 @@ mod tests {
         assert!(matches!(channel.next_answer(), Ok(Some((7, Answer::Done { version: 1 })))));
         let wrong = ChannelError::OutOfOrder { expected: 1, got: 5 };
         assert_eq!(channel.next_answer().err(), Some(wrong));
+        assert_eq!(Vec::from_iter(channel.abandon()), [8], "it is still unanswered");
     }
 
     #[test]

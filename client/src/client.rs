@@ -42,7 +42,7 @@ pub enum Routing {
     #[default]
     Cluster,
     /// It does not: every request goes to the first of the given servers that can be reached,
-    /// which serves or forwards it.
+    /// which serves or forwards it. One that refuses until a deadline is left for the next.
     Direct,
 }
 
@@ -272,12 +272,13 @@ impl Client {
         // What happened to the connections since the last call.
         let _ = self.turn(&mut batch, Duration::ZERO);
         while batch.unfinished > 0 {
+            self.refresh_map(&batch);
+            // That may have taken all the time there was, and nothing is sent after it.
             let now = Instant::now();
             if now >= batch.deadline {
                 self.give_up(&mut batch);
                 break;
             }
-            self.refresh_map(&batch, now);
             batch.wake(now);
             self.dispatch(&mut batch, now);
             if batch.unfinished == 0 {
@@ -285,15 +286,19 @@ impl Client {
             }
             let wait = self.next_event(&batch).saturating_duration_since(Instant::now());
             if let Err(error) = self.turn(&mut batch, wait) {
+                self.abandon_links(&mut batch);
                 batch.fail_all(&error);
             }
         }
         batch.outcomes()
     }
 
-    fn refresh_map(&mut self, batch: &Batch<'_>, now: Instant) {
-        let due = self.map_fetched_at.is_none_or(|at| now >= at + MAP_INTERVAL);
-        if self.options.routing != Routing::Cluster || !self.map_wanted || !due {
+    fn refresh_map(&mut self, batch: &Batch<'_>) {
+        if self.options.routing != Routing::Cluster || !self.map_wanted {
+            return;
+        }
+        let now = Instant::now();
+        if now >= batch.deadline || self.map_fetched_at.is_some_and(|at| now < at + MAP_INTERVAL) {
             return;
         }
         let mut servers = self.map.servers().to_vec();
@@ -485,9 +490,9 @@ impl Client {
         }
     }
 
-    /// The deadline has passed. Links that still owe answers are closed: a late one would be
-    /// taken for the answer to a later command.
-    fn give_up(&mut self, batch: &mut Batch<'_>) {
+    /// Closes the links that still owe answers: a late one would be taken for the answer to a later
+    /// command.
+    fn abandon_links(&mut self, batch: &mut Batch<'_>) {
         let owing = |link: &Link| !link.channel.is_idle();
         let tokens: Vec<Token> =
             self.links.iter().filter(|(_, link)| owing(link)).map(|(token, _)| *token).collect();
@@ -503,6 +508,19 @@ impl Client {
                     if seen { Class::of_unanswered(job.command.is_read()) } else { Class::NotDone };
                 batch.finish(index, Err(Error::DeadlinePassed { class }));
             }
+        }
+    }
+
+    /// The deadline has passed.
+    fn give_up(&mut self, batch: &mut Batch<'_>) {
+        let is_refusal = |job: &Job<'_>| {
+            job.outcome.is_none() && matches!(job.latest, Some(Error::Refused { .. }))
+        };
+        let seed_turn = self.seed_turn;
+        self.abandon_links(batch);
+        // A server that has refused for so long is no better than one that is silent.
+        if seed_turn == self.seed_turn && batch.jobs.iter().any(is_refusal) {
+            self.server_failed();
         }
         for index in 0..batch.jobs.len() {
             let latest = batch.jobs.get_mut(index).and_then(|job| job.latest.take());

@@ -142,6 +142,8 @@ impl<'a> Command<'a> {
             (Command::Delete { .. } | Command::Expire { .. }, Answer::Done { .. }) => {
                 Some(Reply::Existed(true))
             }
+            // The binary protocol answers with the entry's flags.
+            (Command::Expire { .. }, Answer::Value { .. }) => Some(Reply::Existed(true)),
             (Command::Delete { .. } | Command::Expire { .. }, Answer::Missing) => {
                 Some(Reply::Existed(false))
             }

@@ -431,3 +431,13 @@ fn an_encrypted_client_talks_to_whom_it_trusts_and_to_nobody_else() {
     }
     assert_eq!(requests.load(Ordering::Relaxed), before);
 }
+
+#[test]
+fn a_seed_that_refuses_until_the_deadline_is_left() {
+    let refusing = serve(|_| Act::Say("-CLUSTERDOWN its log has failed\r\n".into()));
+    let sound = serve(|_| bulk("v"));
+    let seeds = vec![refusing, sound];
+    let mut client = short(Options { routing: Routing::Direct, ..Options::new(seeds) });
+    assert_eq!(client.get(b"k").expect_err("refused").class(), Class::NotDone);
+    assert!(client.get(b"k").expect("the other answers").is_some());
+}
