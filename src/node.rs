@@ -100,6 +100,9 @@ pub fn run_with(
     // Held until the cores have ended, and with them whatever touches the directory.
     let data = match (config.durability, &config.data_dir) {
         (Durability::Fsync, Some(path)) => Some(open_data_directory(path)?),
+        (Durability::Memory, Some(path)) if DataDirectory::has_logs(path) => {
+            return Err(StartupError::UnusedLogs(path.clone()).into());
+        }
         _ => None,
     };
     let logs = match &data {

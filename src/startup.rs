@@ -87,6 +87,13 @@ pub enum StartupError {
     /// The data directory cannot be used.
     #[error(transparent)]
     Logs(#[from] RecoveryError),
+    /// A node that keeps no log was given a directory with logs.
+    #[error(
+        "{} holds logs, which --durability memory would let grow old, and a later start would \
+         bring back what was overwritten meanwhile: delete them, or use --durability fsync",
+        .0.display()
+    )]
+    UnusedLogs(std::path::PathBuf),
     /// The kernel has nothing with which cores wake each other.
     #[error("the cores cannot be connected: {0}")]
     Mesh(io::Error),

@@ -66,6 +66,9 @@ fn remedy(error: &io::Error) -> &'static str {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
             "make room (a directory damaged-* in it is of use to nobody but a human)"
         }
+        io::ErrorKind::OutOfMemory => {
+            "free memory, or raise vm.max_map_count above the number of segments in all logs"
+        }
         _ => "change its owner or choose another with --data-dir",
     }
 }
@@ -96,6 +99,12 @@ pub struct DataDirectory {
 }
 
 impl DataDirectory {
+    /// Whether there are logs in the directory at `path`.
+    pub fn has_logs(path: &Path) -> bool {
+        let mut entries = fs::read_dir(path).into_iter().flatten().flatten();
+        entries.any(|entry| number_in(&entry.file_name().to_string_lossy(), "logs-", "").is_some())
+    }
+
     /// Makes the directory if there is none, and takes hold of it.
     ///
     /// # Errors
@@ -106,7 +115,12 @@ impl DataDirectory {
             at: at.to_owned(),
             source,
         };
+        let whole = std::path::absolute(path).map_err(|error| failed(path, error))?;
+        let missing = whole.ancestors().take_while(|above| !above.exists()).count();
         fs::create_dir_all(path).map_err(|error| failed(path, error))?;
+        for above in whole.ancestors().skip(1).take(missing) {
+            sync_directory(above).map_err(|error| failed(above, error))?;
+        }
         let at = path.join("lock");
         let lock = File::options().read(true).write(true).create(true).truncate(false).open(&at);
         let mut lock = lock.map_err(|error| failed(&at, error))?;
@@ -156,10 +170,8 @@ impl DataDirectory {
         let current = current_layout(complete.keys().copied());
         let last = current.and_then(|number| complete.remove_entry(&number));
         rest.extend(complete.into_values());
-        if !rest.is_empty() {
-            // The name of the one that counts may not be durable yet.
-            sync_directory(&self.path).map_err(self.failed(&self.path))?;
-        }
+        // The name of the one that counts may not be durable yet.
+        sync_directory(&self.path).map_err(self.failed(&self.path))?;
         for path in rest {
             fs::remove_dir_all(&path).map_err(self.failed(&path))?;
         }
@@ -169,7 +181,8 @@ impl DataDirectory {
     }
 
     /// Number of cores of the layout at `path`. A file that says nothing sensible is no reason to
-    /// stop: as many as there are directories for is the best guess then.
+    /// stop: as many as there are directories for is the best guess then. The file has no checksum,
+    /// and a log that it hid would be deleted by the next move.
     fn core_count(&self, path: &Path) -> Result<u16, DataDirectoryError> {
         let at = path.join("cores");
         let said = match fs::read(&at) {
@@ -177,15 +190,15 @@ impl DataDirectory {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(self.failed(&at)(error)),
         };
-        if let Some(cores) = said.filter(|cores| (1..=CORES_MAX).contains(cores)) {
-            return Ok(cores);
-        }
         let mut cores = 1;
         for entry in fs::read_dir(path).map_err(self.failed(path))? {
             let name = entry.map_err(self.failed(path))?.file_name();
             let core = number_in(&name.to_string_lossy(), "core-", "");
             let count = core.and_then(|core| u16::try_from(core + 1).ok());
             cores = cores.max(count.unwrap_or(1).min(CORES_MAX));
+        }
+        if let Some(said) = said.filter(|said| (cores..=CORES_MAX).contains(said)) {
+            return Ok(said);
         }
         tracing::warn!(layout = %path.display(), cores, "the layout's number of cores is a guess");
         Ok(cores)

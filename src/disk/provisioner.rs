@@ -7,6 +7,7 @@
 //!
 //! A disk without room is no failure: nothing of the log was written yet. The thread says so once
 //! in the log and in a gauge, and tries again every [`RETRY_INTERVAL`] and after each release.
+//! The same holds where descriptors have run out, which anybody with many connections can cause.
 
 use std::collections::VecDeque;
 use std::io;
@@ -134,6 +135,11 @@ impl Drop for Provisioner {
     }
 }
 
+/// Whether descriptors or memory of the kernel have run out.
+fn is_shortage(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM))
+}
+
 struct Work {
     core: CoreIndex,
     files: SegmentFiles,
@@ -168,7 +174,9 @@ impl Work {
             let path = self.files.provide(number, bytes, blocks);
             let result = path.and_then(|path| SegmentFile::open(&path));
             match &result {
-                Err(error) if is_full(error) => return self.note_full(number, error),
+                Err(error) if is_full(error) || is_shortage(error) => {
+                    return self.note_full(number, error);
+                }
                 Err(error) => {
                     tracing::error!(core = %self.core, number, %error, "no log segment");
                 }
@@ -185,11 +193,12 @@ impl Work {
 
     fn note_full(&self, number: u64, error: &io::Error) {
         if !self.counts.is_full.swap(true, Ordering::Relaxed) {
+            let lacking = if is_full(error) { "on the disk" } else { "in the kernel" };
             tracing::error!(
                 core = %self.core,
                 number,
                 %error,
-                "no room on the disk for the next log segment; writes wait until there is some"
+                "no room {lacking} for the next log segment; writes wait until there is some"
             );
         }
     }

@@ -214,6 +214,10 @@ fn read_log(directory: &Path, config: &CoreConfig) -> io::Result<(Found, u64)> {
     let bytes = maps.iter().map(|(_, map)| map.len() as u64).sum();
     for (segment, map) in &maps {
         if let Err(error) = bring_in(map) {
+            // That says nothing against the log.
+            if error.kind() == io::ErrorKind::OutOfMemory {
+                return Err(error);
+            }
             let reason = format!("segment {} cannot be read: {error}", segment.number);
             return Ok((Found::Damaged(reason), bytes));
         }
@@ -259,8 +263,12 @@ fn wait_for_writes(file: &File) -> io::Result<()> {
 /// it is looked at.
 fn bring_in(map: &Mmap) -> io::Result<()> {
     match map.advise(Advice::PopulateRead) {
-        // Linux before 5.14 does not know it.
-        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => Ok(()),
+        // Linux before 5.14 does not know it, and a filter of system calls may forbid it.
+        Err(error)
+            if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EPERM | libc::ENOSYS)) =>
+        {
+            Ok(())
+        }
         result => result,
     }
 }

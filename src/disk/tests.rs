@@ -372,3 +372,11 @@ fn a_segment_that_is_being_written_is_locked() {
         file.try_lock_shared().expect("it is written no more");
     });
 }
+
+#[test]
+fn a_wrong_number_of_cores_hides_no_log() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let data = begun_logs(directory.path(), 3);
+    fs::write(directory.path().join("logs-2/cores"), "1\n").expect("written");
+    assert_eq!(data.layout().expect("it is read").map(|layout| layout.cores), Some(3));
+}

@@ -254,3 +254,71 @@ fn a_node_warns_of_a_disk_that_is_too_small_for_a_full_cache() {
         assert_eq!(log.contains("the disk is too small"), is_too_small, "with {memory}: {log}");
     }
 }
+
+#[test]
+fn a_node_without_a_log_does_not_start_beside_one_that_would_be_outdated() {
+    let mut cluster = Cluster::start(Shape { nodes: 1, ..shape() });
+    cluster.kill(1);
+    cluster.shape.durability = "memory";
+    let mut refused = cluster.command(1).spawn().expect("the server starts");
+    let mut status = None;
+    cluster.wait("it ends or serves", DEADLINE, || {
+        status = refused.try_wait().expect("a child");
+        status.is_some() || cluster.http(1, "/healthz").is_some()
+    });
+    let _ = refused.kill().and_then(|()| refused.wait());
+    assert_eq!(status.and_then(|status| status.code()), Some(2));
+}
+
+/// Sets how many files a node may have open, and returns how many it might before.
+fn limit_files(cluster: &Cluster, node: u16, files: u64) -> u64 {
+    let (process, resource) = (cluster.process_id(node), libc::RLIMIT_NOFILE);
+    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    // SAFETY: the pointers are null or lead to `limit`, which outlives the calls.
+    unsafe {
+        assert_eq!(libc::prlimit(process, resource, std::ptr::null(), &mut limit), 0);
+        let former = std::mem::replace(&mut limit.rlim_cur, files);
+        assert_eq!(libc::prlimit(process, resource, &limit, std::ptr::null_mut()), 0);
+        former
+    }
+}
+
+#[test]
+fn a_log_outlasts_a_lack_of_descriptors() {
+    let cluster = Cluster::start(Shape { nodes: 1, ..shape() });
+    let mut connection = cluster.resp(1, 7400);
+    assert!(connection.call(&[b"SET", b"k", b"v"]).expect("a reply").is_ok());
+    let former = limit_files(&cluster, 1, 3);
+    // Each is too long for what is left of a segment.
+    let request = Resp::encode(&[b"SET", b"k", &[b'v'; 100_000]]);
+    (0..3).for_each(|_| connection.send(&request).expect("sent"));
+    cluster.wait("a segment cannot be made", DEADLINE, || {
+        std::fs::read_to_string(cluster.log_path(1)).is_ok_and(|log| log.contains("os error 24"))
+    });
+    limit_files(&cluster, 1, former);
+    (0..3).for_each(|_| drop(connection.receive().expect("a reply")));
+    for _ in 0..3 {
+        connection.send(&request).expect("sent");
+        assert!(connection.receive().expect("a reply").is_ok());
+    }
+}
+
+#[test]
+fn keys_expire_while_their_node_is_down() {
+    let mut cluster = Cluster::start(Shape { nodes: 1, ..shape() });
+    let now_ms = || std::time::UNIX_EPOCH.elapsed().expect("a date").as_millis() as i64;
+    let set = [&b"SET"[..], b"k", b"v", b"PX", b"1500"];
+    assert!(cluster.resp(1, 7400).call(&set).expect("a reply").is_ok());
+    let due_ms = now_ms() + 1_500;
+    cluster.kill(1);
+    cluster.wait("the key is due", DEADLINE, || now_ms() > due_ms);
+    start_all(&mut cluster);
+    let mut connection = cluster.resp(1, 7400);
+    assert_eq!(connection.call(&[b"EXISTS", b"k"]).expect("a reply"), Value::Integer(0));
+    // Most shards were never written.
+    for key in [b"a", b"b", b"c"] {
+        let past = (now_ms() - 1_000).to_string();
+        connection.call(&[b"SET", key, b"v", b"PXAT", past.as_bytes()]).expect("a reply");
+        assert_eq!(connection.call(&[b"EXISTS", key]).expect("a reply"), Value::Integer(0));
+    }
+}
