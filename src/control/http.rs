@@ -17,12 +17,12 @@ use axum::http::{StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use serde::Deserialize;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 
 use super::collector::Collector;
@@ -40,8 +40,8 @@ use super::{cluster, metrics, readiness};
 use crate::certificates::Certificates;
 use crate::net::protection::TLS_HANDSHAKE;
 
-/// Connections at a time. Probes, a scraper and a few operators need a handful; one more is
-/// closed at once.
+/// Connections at a time. Probes, a scraper and a few operators need a handful. One more takes the
+/// place of the oldest that has asked for nothing but probes, or is closed at once.
 const CONNECTIONS_MAX: usize = 128;
 /// How long a client may take to send the head of a request, or to stay idle between two.
 const HEAD_DEADLINE: Duration = Duration::from_secs(10);
@@ -93,9 +93,25 @@ pub fn router(face: Arc<Face>) -> Router {
         .with_state(face)
 }
 
+/// Whether a connection has been let in for more than a probe.
+#[derive(Clone, Debug, Default)]
+struct Admitted(Arc<AtomicBool>);
+
+/// Makes room for one more connection, if any may be ended for it. Else whoever can reach the port
+/// could keep out the probes by which a node is restarted.
+fn make_room(open: &mut Vec<(JoinHandle<()>, Admitted)>) -> bool {
+    open.retain(|(task, _)| !task.is_finished());
+    if open.len() >= CONNECTIONS_MAX
+        && let Some(oldest) = open.iter().position(|(_, is)| !is.0.load(Ordering::Relaxed))
+    {
+        open.remove(oldest).0.abort();
+    }
+    open.len() < CONNECTIONS_MAX
+}
+
 /// Serves until the task is dropped.
 pub async fn serve(listener: TcpListener, routes: Router, certificates: Option<Certificates>) {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let mut open = Vec::new();
     loop {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
@@ -105,17 +121,20 @@ pub async fn serve(listener: TcpListener, routes: Router, certificates: Option<C
                 continue;
             }
         };
-        let Ok(place) = places.clone().try_acquire_owned() else {
+        if !make_room(&mut open) {
             continue;
-        };
-        let (routes, certificates) = (routes.clone(), certificates.clone());
-        tokio::spawn(async move {
+        }
+        let (admitted, certificates) = (Admitted::default(), certificates.clone());
+        let routes = routes.clone().layer(Extension(admitted.clone()));
+        let task = tokio::spawn(async move {
             let shaken = tokio::time::timeout(HEAD_DEADLINE, shake_hands(stream, certificates));
             if let Ok(Some(stream)) = shaken.await {
                 converse(stream, routes).await;
             }
-            drop(place);
         });
+        open.push((task, admitted));
+        // Who was ended closes his descriptor, and who is new gets a word in.
+        tokio::task::yield_now().await;
     }
 }
 
@@ -158,11 +177,14 @@ async fn let_in(State(face): State<Arc<Face>>, request: Request, next: Next) -> 
     let passwords = &face.collector.config().passwords;
     let shown = request.headers().get(header::AUTHORIZATION);
     let password = shown.and_then(|shown| shown.as_bytes().strip_prefix(b"Bearer "));
-    let is_probe = matches!(request.uri().path(), "/healthz" | "/readyz");
-    if is_probe || !passwords.are_required() || password.is_some_and(|text| passwords.admit(text)) {
+    if matches!(request.uri().path(), "/healthz" | "/readyz") {
         return next.run(request).await;
     }
-    if let Some(request) = proven(&face, request).await {
+    let is_known = !passwords.are_required() || password.is_some_and(|text| passwords.admit(text));
+    if let Some(request) = if is_known { Some(request) } else { proven(&face, request).await } {
+        if let Some(Admitted(is_admitted)) = request.extensions().get() {
+            is_admitted.store(true, Ordering::Relaxed);
+        }
         return next.run(request).await;
     }
     let reason = "the password is needed: `Authorization: Bearer PASSWORD`";

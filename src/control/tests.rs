@@ -56,6 +56,7 @@ struct Script {
     health: BTreeMap<(NodeId, ShardId), Health>,
     unheard: BTreeSet<NodeId>,
     follower_lag: Option<u64>,
+    is_slow_to_confirm: bool,
 }
 
 type SharedScript = Arc<Mutex<Script>>;
@@ -153,7 +154,9 @@ fn play_core(
                     if let AdminCommand::Transfer { shard, to } = command {
                         script.leaders.insert(shard, to);
                     }
-                    let _ = taken.try_send(());
+                    if !script.is_slow_to_confirm {
+                        let _ = taken.try_send(());
+                    }
                 }
                 ControlRequest::Drain(done) => {
                     script.drained.push((config.node, core));
@@ -574,4 +577,22 @@ fn oversized_requests_are_turned_away() {
     assert!(raw(address, plain.as_bytes()).contains(" 415 "));
     assert!(raw(address, b"*1\r\n$4\r\nPING\r\n\r\n").contains(" 400 "));
     assert_eq!(cluster.get(1, "/healthz").0, 200);
+}
+
+#[test]
+fn connections_that_ask_nothing_keep_no_probe_out() {
+    let cluster = cluster();
+    let connect = |_| TcpStream::connect(cluster.address(1)).expect("a connection");
+    let _idle: Vec<_> = (0..200).map(connect).collect();
+    let probe = b"GET /healthz HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
+    assert!(raw(cluster.address(1), probe).contains(" 200 "));
+}
+
+#[test]
+fn an_order_that_a_core_has_not_confirmed_may_still_be_carried_out() {
+    let cluster = cluster();
+    locked(&cluster.script).is_slow_to_confirm = true;
+    let (status, body) = cluster.post(1, "/v1/shards/0/transfer", r#"{"to":2}"#);
+    assert_eq!(locked(&cluster.script).commands.len(), 1);
+    assert!(status == 504 && !body.contains("nothing was done"), "{status} {body}");
 }

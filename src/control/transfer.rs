@@ -54,6 +54,9 @@ pub enum TransferError {
     /// The core that leads does not answer.
     #[error("core {0} does not answer; nothing was done")]
     CoreSilent(CoreIndex),
+    /// The core has the order, and has not said yet that it has taken it.
+    #[error("core {0} was told and has not answered yet; it may still do it")]
+    Unconfirmed(CoreIndex),
     /// The leader's node does not answer, or not as it should.
     #[error("the leader's node {node}: {reason}")]
     Peer {
@@ -92,7 +95,9 @@ impl TransferError {
             }
             TransferError::Peer { .. } => StatusCode::BAD_GATEWAY,
             TransferError::Refused { status, .. } => *status,
-            TransferError::NotSeen { .. } => StatusCode::GATEWAY_TIMEOUT,
+            TransferError::NotSeen { .. } | TransferError::Unconfirmed(_) => {
+                StatusCode::GATEWAY_TIMEOUT
+            }
         }
     }
 }
@@ -145,7 +150,7 @@ pub(super) async fn command(
     }
     match tokio::time::timeout(CORE_DEADLINE, receiver.recv_async()).await {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(_)) | Err(_) => Err(TransferError::CoreSilent(core)),
+        Ok(Err(_)) | Err(_) => Err(TransferError::Unconfirmed(core)),
     }
 }
 

@@ -634,6 +634,8 @@ async fn serve_control(
 ) {
     while let Ok(request) = outside.wait_for(requests.recv_async()).await {
         match request {
+            // A report begins the maxima anew, and after a stall they are of most interest.
+            ControlRequest::Status(answer) if answer.is_disconnected() => {}
             ControlRequest::Status(answer) => {
                 let report = shared.within_turn(State::report);
                 let _ = answer.try_send(report);
