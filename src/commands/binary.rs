@@ -114,7 +114,8 @@ impl BinaryReply {
 
     /// Whether it is a miss, real or for want of a better word, of a quiet read.
     fn is_silent_about(self, failure: Status) -> bool {
-        let is_taken_for_miss = !self.knows_failed_reads && failure.class() == Class::NotDone;
+        let has_no_value = failure.class() == Class::NotDone || failure == Status::WrongKind;
+        let is_taken_for_miss = !self.knows_failed_reads && has_no_value;
         self.loudness == Loudness::Quiet
             && matches!(self.success, Success::Value(_))
             && (failure == Status::NotFound || is_taken_for_miss)
@@ -452,8 +453,8 @@ fn keyed(
     }
 }
 
-/// Empties every shard that the connection is served: those this core leads for a client of a
-/// core port that goes to each core by itself, all for anyone else.
+/// Empties every shard that the connection is served: those that no other core is known to lead for
+/// a client of a core port that goes to each core by itself, all for anyone else.
 fn flush(
     echo: Echo,
     loudness: Loudness,
@@ -468,7 +469,7 @@ fn flush(
     replies.begin_parts(ReplyContext::Binary(reply), Aggregate::AllOk, b"");
     let flush = EngineCommand { key: b"", operation: Operation::Flush };
     for shard in context.cluster.shards() {
-        if serves_all || context.cluster.ownership(shard) == Ownership::Here {
+        if serves_all || !matches!(context.cluster.ownership(shard), Ownership::Elsewhere(_)) {
             replies.part(shard, &flush, context.requests);
         }
     }

@@ -396,10 +396,11 @@ impl Execution<'_, '_> {
     }
 
     /// Sends `operation` to every shard that this port speaks for: all of them, or those this
-    /// core leads.
+    /// core leads. A write goes to those without a leader too, which no core would reach otherwise.
     fn request_shards(&mut self, shape: Shape, aggregate: Aggregate, operation: Operation<'_>) {
         self.request_where(shape, aggregate, operation, |is_core_port, ownership| {
-            !is_core_port || ownership == Ownership::Here
+            let is_orphan = ownership == Ownership::Unknown && !operation.is_read();
+            !is_core_port || ownership == Ownership::Here || is_orphan
         });
     }
 

@@ -19,6 +19,7 @@ use shards::collections::{Action, Call, Elements, Kind, score_and_name};
 use shards::command::{Command, Operation};
 use shards::ids::{Nanos, ShardId};
 use shards::reply::{Reply, Status};
+use shards::request::ReadFrom;
 use shards::transaction::{answers, together};
 
 use crate::commands::collections::Form as CollectionForm;
@@ -62,8 +63,8 @@ enum Taking {
 /// How far it has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// Nothing was asked yet.
-    Begun,
+    /// The keys from this place on are to be asked.
+    Unseen(usize),
     /// So many keys have not said yet whether they have something. The first that has is known.
     Looking(usize, Option<usize>),
     /// The key at this place has something.
@@ -133,7 +134,7 @@ impl Errand for Taker {
 
     fn is_due(&self) -> bool {
         match self.phase {
-            Phase::Begun | Phase::Found(_) | Phase::Answered => true,
+            Phase::Unseen(_) | Phase::Found(_) | Phase::Answered => true,
             Phase::Looking(..) | Phase::Taking(_) => false,
             Phase::Waiting => self.is_time || self.is_ending,
         }
@@ -146,9 +147,12 @@ impl Errand for Taker {
         context: &mut SessionContext<'_>,
     ) -> Option<usize> {
         match self.phase {
-            Phase::Begun if self.keys.len() > 1 => self.look(connection, context),
-            Phase::Begun => self.take_from(0, connection, context),
-            Phase::Found(place) => self.take_from(place, connection, context),
+            Phase::Unseen(from) if from + 1 < self.keys.len() => {
+                self.look(from, connection, context)
+            }
+            Phase::Unseen(place) | Phase::Found(place) => {
+                self.take_from(place, connection, context)
+            }
             Phase::Waiting if self.is_over(context.now.monotonic) => {
                 let is_cut_short = self.is_ending && self.patience == Patience::Endless;
                 let version = self.version;
@@ -205,9 +209,8 @@ impl Errand for Taker {
     fn needs_client(&self) -> bool {
         // A client that has sent all that it wants is not gone, but who waits for long must be
         // there. Where the node stops, the input ends by our own doing.
-        self.patience != Patience::None
-            && !self.is_ending
-            && matches!(self.phase, Phase::Found(_) | Phase::Waiting)
+        let is_offered = self.offered.is_some() && matches!(self.phase, Phase::Found(_));
+        !self.is_ending && (is_offered || self.phase == Phase::Waiting)
     }
 
     fn offer(&mut self, part: u32) -> bool {
@@ -233,14 +236,17 @@ impl Taker {
         self.is_ending || self.patience.is_over(now)
     }
 
-    /// Asks all keys whether they have anything.
-    fn look(&mut self, connection: &mut Connection, context: &mut SessionContext<'_>) {
-        for ((key, shard), part) in self.keys.iter().zip(0..) {
+    /// Asks the keys from a place on whether they have anything.
+    fn look(&mut self, from: usize, connection: &mut Connection, context: &mut SessionContext<'_>) {
+        // It is part of a write, whoever may answer the connection's reads.
+        let former = connection.replies.set_read_from(ReadFrom::Leader);
+        for ((key, shard), part) in self.keys.iter().zip(0..).skip(from) {
             let command = Command { key, operation: Operation::Inspect { peek: true } };
             let place = (self.sequence, part);
             connection.replies.send(place, *shard, &command, context.requests);
         }
-        self.phase = Phase::Looking(self.keys.len(), None);
+        connection.replies.set_read_from(former);
+        self.phase = Phase::Looking(self.keys.len() - from, None);
     }
 
     fn take_from(
@@ -292,6 +298,10 @@ impl Taker {
         }
         let elements = Elements::of(taken);
         match (status, &self.taking) {
+            // Somebody was quicker. Who has waited is offered what the other keys have.
+            (Status::NotFound, _) if self.offered.is_none() && place + 1 < self.keys.len() => {
+                self.phase = Phase::Unseen(place + 1);
+            }
             (Status::NotFound, _) => self.wait(replies, buffers),
             (Status::Ok, Taking::Pop(_, form)) => {
                 let form = *form;
@@ -557,7 +567,7 @@ impl Execution<'_, '_> {
             keys,
             kind,
             taking,
-            phase: Phase::Begun,
+            phase: Phase::Unseen(0),
             patience,
             since_ms: self.context.now.wall.0,
             renewal: Nanos(0),

@@ -554,6 +554,7 @@ impl Client {
         // The rest of a request that has begun need not come in small pieces.
         let has_share = self.standing == Standing::Called || !self.input.is_empty();
         let room_bytes = lent.shares.room_bytes(has_share, lent.context.requests);
+        let commands = lent.context.counters.commands;
         let parser = Parser {
             session: &mut self.session,
             awaited: &mut self.awaited,
@@ -563,7 +564,7 @@ impl Client {
         let source = Source { held: self.held.as_deref(), stream: &*self.stream };
         match self.input.receive_up_to(room_bytes, &source, lent.scratch, parser) {
             Ok(Received { transfer: Transfer::Bytes(count), filled }) => {
-                self.note_progress(count, lent);
+                self.note_progress(count, lent.context.counters.commands > commands, lent);
                 self.backlog.shrink(count);
                 // Where more waits, the others on this core get their turn first.
                 let has_more = filled || self.is_blocked || self.held.is_some();
@@ -635,10 +636,10 @@ impl Client {
         }
     }
 
-    fn note_progress(&mut self, received: usize, lent: &mut Lent<'_>) {
+    fn note_progress(&mut self, received: usize, has_ended_one: bool, lent: &mut Lent<'_>) {
         *lent.received_bytes += received as u64;
         self.active_second = lent.now_second;
-        if self.input.is_empty() && !self.session.is_within_request() {
+        if has_ended_one || self.input.is_empty() && !self.session.is_within_request() {
             self.progress_second = lent.now_second;
             self.progress_bytes = 0;
         } else {

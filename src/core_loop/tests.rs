@@ -742,8 +742,10 @@ fn who_begins_a_request_and_does_not_go_on_is_closed_and_who_is_idle_is_not() {
         let (stalled, mut stalled_far) = open_by_hand(&shared);
         stalled_far.write_all(b"*2\r\n$3\r\nGET\r\n$10\r\nhalf").expect("written");
         slow_far.write_all(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1000000\r\n").expect("written");
+        let (steady, mut steady_far) = open_by_hand(&shared);
+        steady_far.write_all(b"PI").expect("written");
         let mut later = clock::now();
-        for id in [idle, stalled, slow] {
+        for id in [idle, stalled, slow, steady] {
             assert_eq!(shared.read_client(id), Next::Readable);
         }
         let is_open = |id| shared.state.borrow_mut().read_client(id).0 == Next::Readable;
@@ -752,6 +754,9 @@ fn who_begins_a_request_and_does_not_go_on_is_closed_and_who_is_idle_is_not() {
             if second % 5 == 0 {
                 slow_far.write_all(&[b'v'; 40_000]).expect("written");
                 assert!(is_open(slow), "closed in second {second}");
+                // Its buffer is sent when it is full, which is always within a request.
+                steady_far.write_all(b"NG\r\nPI").expect("written");
+                assert!(is_open(steady), "whole requests did not count, in second {second}");
             }
             // A turn that is due and does not come leaves the time what it is made here.
             shared.turn.raise();

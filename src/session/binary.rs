@@ -12,7 +12,7 @@ use std::num::NonZeroU16;
 use proto::memcached::{Echo, FrameError, Limits, ParsedRequest, parse_request};
 
 use super::{BATCH_BYTES_MAX, Connection, Received};
-use crate::commands::authentication::UNKNOWN_ARGUMENT_BYTES_MAX;
+use crate::commands::authentication::{UNKNOWN_ARGUMENT_BYTES_MAX, UNKNOWN_OWED_BYTES_MAX};
 use crate::commands::binary::{self, Arrivals, BinarySettings};
 use crate::session::context::SessionContext;
 
@@ -44,6 +44,11 @@ impl BinaryState {
             consumed += self.skip(input.len() - consumed);
             if self.skip > 0 {
                 break 1;
+            }
+            if self.settings.needs_password
+                && connection.replies.buffered_bytes() > UNKNOWN_OWED_BYTES_MAX
+            {
+                connection.close_after_replies();
             }
             if !connection.wants_input() || context.requests.bytes_len() > BATCH_BYTES_MAX {
                 break 0;

@@ -250,11 +250,11 @@ impl Slot {
     }
 }
 
-/// Questions about collections and parts of strings that may be under way. Nobody knows before how
-/// long the answers are, and a connection may not owe too much. So it begins with few, and goes on
-/// with as many as would come to [`ANSWERS_BYTES`] if all were as long as those that came last. If
-/// they are much longer after all, those that would make it owe more than [`OWED_BYTES_MAX`] are
-/// refused.
+/// Questions about collections and parts of strings, and writes that return a whole value, that
+/// may be under way. Nobody knows before how long the answers are, and a connection may not owe too
+/// much. So it begins with few, and goes on with as many as would come to [`ANSWERS_BYTES`] if all
+/// were as long as those that came last. If they are much longer after all, reads that would make
+/// it owe more than [`OWED_BYTES_MAX`] are refused.
 #[derive(Clone, Copy, Debug)]
 struct Questions {
     unanswered: u16,
@@ -280,7 +280,10 @@ fn weight_of(operation: &Operation<'_>, value_bytes_max: usize) -> u16 {
     const WEIGHT_BYTES: usize = ANSWERS_BYTES / QUESTIONS_MAX;
     match operation {
         Operation::Ask { call, .. } if Call::passes_by_all(call) => SEARCH_WEIGHT,
-        Operation::Ask { .. } => 1,
+        Operation::Ask { .. }
+        | Operation::Set { return_old: true, .. }
+        | Operation::Delete { return_old: true, .. }
+        | Operation::Expire { return_value: true, .. } => 1,
         Operation::Examine { question, .. } => {
             let question = Question::decode(question);
             let bytes = question.map_or(0, |question| question.bytes_max(value_bytes_max));
@@ -543,7 +546,8 @@ impl ReplyQueue {
         value: Option<&[u8]>,
         buffers: &mut BufferPool,
     ) {
-        let is_question = self.slots.get(offset).is_some_and(|slot| slot.question_weight > 0);
+        let may_be_refused = |slot: &Slot| slot.question_weight > 0 && !slot.is_write;
+        let is_question = self.slots.get(offset).is_some_and(may_be_refused);
         let owed = if is_question { self.buffered_bytes() } else { 0 };
         let Some(slot) = self.slots.get_mut(offset) else { return };
         let out = match offset {
@@ -844,9 +848,9 @@ impl ReplyQueue {
         self.is_peeking
     }
 
-    /// Who may answer reads from now on.
-    pub fn set_read_from(&mut self, read_from: ReadFrom) {
-        self.read_from = read_from;
+    /// Who may answer reads from now on. Returns who might before.
+    pub fn set_read_from(&mut self, read_from: ReadFrom) -> ReadFrom {
+        std::mem::replace(&mut self.read_from, read_from)
     }
 
     /// Who may answer reads.

@@ -105,7 +105,8 @@ fn settings(cluster: &ClusterMap, facts: &ServerFacts, lines: &mut Lines<'_>) {
     lines.add("item_size_max", format_args!("{}", facts.value_bytes_max));
     lines.add("cas_enabled", format_args!("yes"));
     lines.add("flush_enabled", format_args!("yes"));
-    lines.add("auth_enabled_sasl", format_args!("no"));
+    let has_password = if facts.passwords.are_set() { "yes" } else { "no" };
+    lines.add("auth_enabled_sasl", format_args!("{has_password}"));
     lines.add("binding_protocol", format_args!("auto-negotiate"));
     lines.add("shards", format_args!("{}", placement.shards()));
     lines.add("replication", format_args!("{}", placement.replication()));

@@ -3,6 +3,7 @@
 use proto::resp::encode;
 use shards::contract::Durability;
 use shards::reply::Status;
+use shards::request::ReadFrom;
 
 use super::dialogue;
 use crate::session::PortKind;
@@ -125,4 +126,36 @@ fn no_reply_is_kept_back_for_a_command_that_waits_for_other_clients() {
     rig.feed(b"PING\r\nBLPOP jobs 0\r\n");
     assert!(!rig.session.may_output_wait(Durability::Memory));
     assert_eq!(text(&rig.output()), "+PONG\r\n");
+}
+
+#[test]
+fn who_loses_the_first_key_to_another_takes_from_the_next_that_has_something() {
+    for (command, answer) in [
+        ("LMPOP 4 a b c d LEFT", "*2\r\n$1\r\nc\r\n*1\r\n$1\r\n1\r\n"),
+        ("BLPOP a b c d 0", "*2\r\n$1\r\nc\r\n$1\r\n1\r\n"),
+    ] {
+        let (mut rig, mut later) = (Rig::new(PortKind::AnyCore), Rig::new(PortKind::AnyCore));
+        rig.command("RPUSH a 1");
+        for key in ["c", "d"] {
+            rig.command(&format!("RPUSH {key} 1"));
+            later.command(&format!("RPUSH {key} 1"));
+        }
+        rig.feed(format!("{command}\r\n").as_bytes());
+        rig.answer();
+        assert!(!rig.session.needs_client(), "who has sent all and need not wait is not gone");
+        std::mem::swap(&mut rig.engine, &mut later.engine);
+        assert_eq!(text(&rig.exchange(b"")), answer);
+        assert!(rig.waiting.asked.is_empty(), "it has never waited");
+    }
+}
+
+#[test]
+fn no_stale_read_decides_what_is_taken() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    assert_eq!(rig.command("READONLY STALE"), "+OK\r\n");
+    rig.command("LMPOP 2 a b LEFT");
+    let asked = |rig: &Rig| rig.sent.iter().map(|request| request.read_from).collect::<Vec<_>>();
+    assert_eq!(asked(&rig), [ReadFrom::Leader; 2]);
+    rig.command("GET a");
+    assert_eq!(asked(&rig).last(), Some(&ReadFrom::Stale));
 }

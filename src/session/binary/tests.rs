@@ -15,6 +15,7 @@ use shards::ids::{Millis, NodeId, ShardId, Term};
 use shards::reply::Status;
 
 use crate::cluster_map::ClusterMap;
+use crate::cluster_map::tests::layout;
 use crate::passwords::Passwords;
 use crate::session::PortKind;
 use harness::{Answer, Harness, Seeded, VALUE_BYTES_MAX, count, encoded, get, quiet, store};
@@ -493,6 +494,7 @@ fn a_quiet_read_that_was_not_carried_out_is_a_miss_to_who_has_not_said_hello() {
         (Status::NoLeader, false),
         (Status::Overloaded, false),
         (Status::ReadTimeout, false),
+        (Status::WrongKind, false),
         (Status::DeadlinePassed, true),
     ] {
         let mut harness = Harness::new(PortKind::AnyCore);
@@ -664,4 +666,21 @@ fn who_has_not_shown_the_password_is_sent_away() {
         assert_eq!(harness.ask(Request::new(command, 1)).status, status, "{command:?}");
     }
     assert_eq!(harness.counters.wrong_passwords, 3);
+}
+
+#[test]
+fn a_stranger_who_reads_no_answers_is_not_owed_much() {
+    let mut harness = Harness::new(PortKind::AnyCore);
+    harness.facts.passwords = Passwords::parse("secret", false).expect("a password");
+    harness.send(&encoded(&[Request::new(Command::Version, 1); 10_000]));
+    assert!(harness.session.is_closing() && harness.responses().len() < 1_000);
+}
+
+#[test]
+fn a_flush_does_not_leave_out_shards_that_have_no_leader() {
+    let mut harness = Harness::new(PortKind::Core);
+    harness.cluster = ClusterMap::new(layout(32));
+    harness.ask(Request::new(Command::Hello { agent: b"test", features: &[0xc0, 0x01] }, 1));
+    harness.ask(Request::new(Command::Flush { expiration: None }, 1));
+    assert_eq!(harness.seen.len(), 32);
 }

@@ -224,3 +224,18 @@ fn a_key_may_have_as_many_bytes_as_the_limit() {
     }
     assert!(rig.requests.is_empty());
 }
+
+#[test]
+fn a_pipeline_of_writes_that_return_long_values_is_answered_whole() {
+    let value = vec![b'v'; 1 << 20];
+    for (command, rest) in [("GETEX", "EX 100"), ("GETDEL", ""), ("GETSET", "short")] {
+        let mut rig = Rig::new(PortKind::AnyCore);
+        let mut input = String::new();
+        for key in 0..80 {
+            rig.request(&[b"SET", key.to_string().as_bytes(), &value]);
+            input += &format!("{command} {key} {rest}\r\n");
+        }
+        let length = rig.exchange(input.as_bytes()).len();
+        assert_eq!(length, 80 * (value.len() + "$1048576\r\n\r\n".len()), "{command}");
+    }
+}
