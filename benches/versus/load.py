@@ -7,6 +7,7 @@ the machine does meets all of them alike.
 import contextlib
 import json
 import os
+import statistics
 import subprocess
 import sys
 import types
@@ -116,7 +117,9 @@ def figures(report, cpu, disk_bytes):
 
 def alternate(label, names, starts, options, *flags):
     """The figures of each contestant, one per turn. Every other round they start in reverse and
-    every other turn they go in reverse, since who comes second may be a few percent slower."""
+    every other turn they go in reverse, since who comes second may be a few percent slower.
+    Each turn has keys and arrival times of its own, the same for all: with those of the turn
+    before, a full cache would only be written over."""
     results = {name: [] for name in names}
     for round_number in range(1, options.rounds + 1):
         with contextlib.ExitStack() as running:
@@ -127,7 +130,9 @@ def alternate(label, names, starts, options, *flags):
                 generate(servers[name], options, *flags, "--duration", f"{WARM_UP_SECONDS}s")
             for turn in range(1, options.turns + 1):
                 for name in names if (round_number + turn) % 2 == 0 else names[::-1]:
-                    result = measure_filled(servers[name], options, *flags, warm_up_seconds=0)
+                    seed = str(round_number * options.turns + turn)
+                    result = measure_filled(servers[name], options, *flags, "--seed", seed,
+                                            warm_up_seconds=0)
                     results[name].append(result)
                     tell(f"{label} round {round_number} turn {turn} {name}", result)
     return results
@@ -154,10 +159,12 @@ def open_loop(reads, names, references, starts, options):
     the options name, by contestant, with the peaks, if they were looked for, and the rate in
     operations per second. The references get the same load, and have no say in it."""
     peaks = {}
-    for name in names if options.rate is None else []:
-        result = measure(starts[name], options, "--reads", str(reads), "--pipeline", "1")
-        tell(f"open: peak of {name}", result)
-        peaks[name] = result["throughput"]
+    if options.rate is None:
+        once = types.SimpleNamespace(**{**vars(options), "turns": 1})
+        turns = alternate("open: peak", names, starts, once,
+                          "--reads", str(reads), "--pipeline", "1")
+        peaks = {name: statistics.median(turn["throughput"] for turn in turns[name])
+                 for name in names}
     rate = options.rate or max(1, int(min(peaks.values()) / 2))
     results = alternate(f"open: {rate:,}/s", names + references, starts, options,
                         "--reads", str(reads), "--rate", str(rate), "--arrivals", "poisson",
