@@ -180,6 +180,8 @@ pub struct NodeConfig {
     pub value_bytes_max: usize,
     /// How long a request may wait.
     pub request_deadline: Duration,
+    /// For how long a connection may be behind at a full core before it is refused; zero for ever.
+    pub shed_after: Duration,
     /// For how long a core looks for more work before it sleeps.
     pub busy_poll: Duration,
     /// How long after a use reads leave no further touch; zero for never.
@@ -249,6 +251,7 @@ impl NodeConfig {
             connections_max: reader.integer("connections_max", 1, 1_000_000)? as u32,
             value_bytes_max: reader.read("value_bytes_max", value_size)?,
             request_deadline: reader.duration("request_deadline", 100, 60_000)?,
+            shed_after: reader.duration("shed_after", 0, 60_000)?,
             busy_poll: reader.duration("busy_poll", 0, 1_000)?,
             touch_interval: reader.duration("touch_interval", 0, 3_600_000)?,
             scrub_bytes_per_second: reader.read("scrub_bytes_per_second", values::size)?,

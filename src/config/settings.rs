@@ -250,6 +250,14 @@ pub const SETTINGS: &[Setting] = &[
         "How long a request may wait for a leader or for its outcome, 100ms to 60s",
     ),
     setting(
+        "shed_after",
+        "DURATION",
+        "0s",
+        "A connection that has sent more than a full core could take for this long, such as 250ms, \
+         is refused until it has caught up. For clients that do not slow down; 0s holds them back \
+         instead, as bulk loads expect",
+    ),
+    setting(
         "tick",
         "DURATION",
         "50ms",

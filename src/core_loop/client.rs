@@ -33,11 +33,12 @@ use super::corks::CORKED_BYTES_MAX;
 use super::held_input::{HeldInput, Source};
 use super::linger::linger;
 use super::shares::Standing;
+use super::shedding::Shedding;
 use super::signal::Signal;
 use super::state::{Congestion, Lent};
 use super::table::ConnectionId;
 use crate::net::clock;
-use crate::net::input::{Consumer, Input, Received};
+use crate::net::input::{Consumer, Input, Received, SCRATCH_BYTES};
 use crate::net::runtime::yield_now;
 use crate::net::stream::{Stream, Transfer, Transport};
 use crate::net::timers::{sleep, with_deadline};
@@ -89,6 +90,7 @@ pub struct Client {
     standing: Standing,
     /// What has waited on the socket since it was last queued.
     backlog: Backlog,
+    shedding: Shedding,
     /// Requests that are not on the socket any more, if there are any.
     held: Option<Box<HeldInput>>,
     /// Whether the reading task, while it is paused, takes more of them off the socket.
@@ -156,6 +158,7 @@ impl Client {
             is_paused: false,
             standing: Standing::default(),
             backlog: Backlog::default(),
+            shedding: Shedding::Even,
             held: None,
             is_holding: false,
             resume: Signal::default(),
@@ -464,20 +467,14 @@ impl Client {
         if self.session.needs_client() && self.stream.has_hung_up() {
             return Next::Close;
         }
+        let facts = lent.context.facts;
+        let has_queued = self.standing == Standing::Called;
         // The other half of its time is for carrying it out.
-        let is_late = self.backlog.age(now) > lent.context.facts.request_deadline.0 / 2;
-        let first = self.session.next_sequence();
-        let mut next = self.receive(is_late, lent);
-        if is_late {
-            self.refuse_from(first, before, lent);
-            // What it waited for may just have been refused.
-            if next == Next::Resumed
-                && self.session.wants_input()
-                && !self.is_held_back(lent.congestion)
-            {
-                next = Next::Again;
-            }
-        }
+        let is_late = self.backlog.age(now) > facts.request_deadline.0 / 2;
+        let next = match self.shedding.refuses(now, facts.shed_after, has_queued) || is_late {
+            true => self.receive_and_refuse(lent),
+            false => self.receive(false, lent),
+        };
         let called = lent.context.pubsub.asked.len() - calls_before;
         let asked = lent.context.requests.requests().len() - before + called;
         let is_held_back = next == Next::Resumed && self.is_held_back(lent.congestion);
@@ -493,19 +490,44 @@ impl Client {
             _ if asked > 0 || next == Next::Readable => Standing::Even,
             _ => self.standing,
         };
+        self.note_wait(next, now);
+        next
+    }
+
+    /// Notes what it means for the age of its input that the connection waits for `next`.
+    fn note_wait(&mut self, next: Next, now: Nanos) {
         match next {
-            Next::Share if self.backlog.is_over() => {
-                self.backlog.begin(self.stream.unread_bytes(), now);
+            Next::Share => {
+                if self.backlog.is_over() {
+                    self.backlog.begin(self.stream.unread_bytes(), now);
+                }
+                self.shedding.fall_behind(now);
             }
-            // With TLS fewer bytes are received than lay on the socket.
-            Next::Readable => self.backlog = Backlog::default(),
-            // It may be up to the client how long this takes.
-            Next::Resumed | Next::ResumedOrReadable | Next::ResumedWithin(_) => {
-                self.backlog = Backlog::default();
+            // Its input grows no younger while the engine answers what it has under way.
+            Next::Resumed if !self.session.waits_for_client() => self.backlog = Backlog::default(),
+            // With TLS fewer bytes are received than lay on the socket. How long the others take
+            // may be up to the client.
+            Next::Readable | Next::Resumed | Next::ResumedOrReadable | Next::ResumedWithin(_) => {
+                (self.backlog, self.shedding) = Default::default();
             }
             _ => {}
         }
-        next
+    }
+
+    /// Receives what has waited too long, and refuses it.
+    #[cold]
+    fn receive_and_refuse(&mut self, lent: &mut Lent<'_>) -> Next {
+        let (first, length) =
+            (self.session.next_sequence(), lent.context.requests.requests().len());
+        let refused = lent.context.counters.refused;
+        self.session.set_refusing(true);
+        let next = self.receive(true, lent);
+        self.session.set_refusing(false);
+        *lent.late_commands += lent.context.counters.refused - refused;
+        self.refuse_from(first, length, lent);
+        // What it waited for may just have been refused.
+        let goes_on = self.session.wants_input() && !self.is_held_back(lent.congestion);
+        if next == Next::Resumed && goes_on { Next::Again } else { next }
     }
 
     /// Refuses the request `first` and all behind it. What they asked for stands in the batch,
@@ -553,7 +575,10 @@ impl Client {
         }
         // The rest of a request that has begun need not come in small pieces.
         let has_share = self.standing == Standing::Called || !self.input.is_empty();
-        let room_bytes = lent.shares.room_bytes(has_share, lent.context.requests);
+        let room_bytes = match self.shedding {
+            Shedding::Refusing(_) => SCRATCH_BYTES,
+            _ => lent.shares.room_bytes(has_share, lent.context.requests),
+        };
         let commands = lent.context.counters.commands;
         let parser = Parser {
             session: &mut self.session,

@@ -35,6 +35,7 @@ mod refusal;
 mod rest;
 mod seats;
 mod shares;
+mod shedding;
 mod signal;
 mod state;
 mod table;

@@ -239,6 +239,7 @@ fn facts(cores: u16) -> ServerFacts {
         connections_max: 100,
         value_bytes_max: 2 << 20,
         request_deadline: Nanos(5_000_000_000),
+        shed_after: Nanos(0),
         durability: Durability::Memory,
         totals: NodeTotals::default(),
         recent_limits: Arc::default(),
@@ -798,6 +799,43 @@ fn a_request_for_more_than_a_turn_hands_out_is_not_told_to_try_again() {
 }
 
 #[test]
+fn who_stays_behind_is_refused_until_he_has_caught_up_and_is_served_then() {
+    let test = || async {
+        let shared = Plan::single().assemble().shared;
+        shared.state.borrow_mut().facts.shed_after = Nanos(1_000_000_000);
+        let mut heavy: Vec<_> = (0..12).map(|_| open_by_hand(&shared)).collect();
+        for (id, far) in &mut heavy {
+            far.write_all(&[get("a"), set("b", "v")].concat().repeat(1_000)).expect("written");
+            while shared.read_client(*id) == Next::Again {}
+        }
+        let (last, far) = &mut heavy[11];
+        let gathered = || shared.state.borrow().batch.requests().len();
+        let (before, mut state) = (gathered(), shared.state.borrow_mut());
+        // The clock is not read again while the core is busy. Nothing is late by its deadline yet.
+        state.now.monotonic.0 += 1_000_000_000;
+        let client = state.clients.get_mut(*last).expect("it is open");
+        let accepted = client.in_flight() as usize;
+        assert!(client.take_share(), "it had to queue");
+        drop(state);
+        while shared.read_client(*last) == Next::Again {}
+        assert_eq!(gathered(), before, "it was to be refused");
+        wait_until("all is answered", || {
+            shared.state.borrow_mut().turn(&mut FollowUps::default());
+            shared.read_client(*last) == Next::Readable
+        });
+        assert_eq!(shared.state.borrow().counters.late_commands as usize, 2_000 - accepted);
+        let before = gathered();
+        far.write_all(&get("k")).expect("written");
+        wait_until("its next request is taken", || {
+            shared.read_client(*last);
+            gathered() > before
+        });
+    };
+    let settings = ExecutorSettings { name: "by-hand".to_owned(), cpu: None };
+    start_executor(&settings, test).expect("an executor").join().expect("the test holds");
+}
+
+#[test]
 fn who_asks_little_does_not_wait_for_those_who_ask_much() {
     let test = || async {
         let shared = Plan::single().assemble().shared;
@@ -840,8 +878,6 @@ fn who_asks_little_does_not_wait_for_those_who_ask_much() {
         let (goes_on, accepted) = under_way(&mut shared.state.borrow_mut());
         assert!(goes_on && (1..60).contains(&accepted), "{accepted} of its reads were taken");
         assert_eq!(shared.read_client(last), Next::Again, "it has to go on with its answer");
-        assert_eq!(shared.read_client(last), Next::Share);
-        assert!(under_way(&mut shared.state.borrow_mut()).0, "its turn comes again");
         assert_eq!(shared.read_client(last), Next::Readable);
         let refused = 560 - accepted;
         assert!(shared.state.borrow().counters.late_commands >= refused as u64);

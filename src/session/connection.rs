@@ -82,6 +82,8 @@ pub struct Connection {
     barrier: Barrier,
     /// What WATCH and MULTI have begun.
     pub transaction: Option<Box<Transaction>>,
+    /// Whether what it asks of the engine now is going to be refused, so that it need not be asked.
+    pub is_refusing: bool,
 }
 
 impl Connection {
@@ -104,6 +106,7 @@ impl Connection {
             scripts: 0,
             barrier: Barrier::None,
             transaction: None,
+            is_refusing: false,
         }
     }
 

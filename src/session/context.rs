@@ -124,6 +124,8 @@ pub struct ServerFacts {
     pub value_bytes_max: usize,
     /// How long a request may take.
     pub request_deadline: Nanos,
+    /// For how long a connection may be behind at a full core before it is refused; zero for ever.
+    pub shed_after: Nanos,
     /// What an acknowledgement means.
     pub durability: Durability,
     /// Which entries are evicted first, as configured.
@@ -172,6 +174,7 @@ impl ServerFacts {
             connections_max: config.connections_max,
             value_bytes_max: config.value_bytes_max.min(proto::limits::VALUE_BYTES_MAX),
             request_deadline: Nanos(config.request_deadline.as_nanos() as u64),
+            shed_after: Nanos(config.shed_after.as_nanos() as u64),
             durability: config.durability,
             totals: NodeTotals::default(),
             recent_limits: Arc::default(),

@@ -272,6 +272,12 @@ impl Session {
         self.connection.waits_for_client()
     }
 
+    /// Says that requests to the engine are going to be refused as not done, or no longer. Those
+    /// that the session can refuse by itself it does not make then.
+    pub fn set_refusing(&mut self, is_refusing: bool) {
+        self.connection.is_refusing = is_refusing;
+    }
+
     /// Tells the session what time it is, before it is asked what it wants.
     pub fn pass_time(&mut self, now: Nanos) {
         self.connection.pass_time(now);

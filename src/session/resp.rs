@@ -4,11 +4,13 @@ use proto::limits::KEY_BYTES_MAX;
 use proto::resp::Version;
 use proto::resp::encode;
 use proto::resp::request::{Parsed, RequestParser, TooLarge};
+use shards::reply::Status;
 
 use crate::commands::authentication::{
     UNKNOWN_ARGUMENT_BYTES_MAX, UNKNOWN_OWED_BYTES_MAX, UNKNOWN_REQUEST_BYTES_MAX,
 };
-use crate::commands::{self, Executed, Execution, transactions};
+use crate::commands::table::{self, CommandSpec, READ, WRITE};
+use crate::commands::{self, Executed, Execution, errors, transactions};
 use crate::session::context::SessionContext;
 use crate::session::{BATCH_BYTES_MAX, Connection, Received};
 
@@ -78,6 +80,15 @@ impl RespState {
         state
     }
 
+    /// Whether the request that was parsed last is about keys, and changes nothing else. Those are
+    /// refused without a look at their arguments: what a refusal takes, answers lack.
+    fn may_refuse_unseen(&self, input: &[u8]) -> bool {
+        let is_about_keys = |spec: &CommandSpec| spec.flags.has(READ) || spec.flags.has(WRITE);
+        self.settings.next_command == NextCommand::Run
+            && self.settings.reply_mode == ReplyMode::On
+            && table::find(self.parser.arguments(input).at(0)).is_some_and(is_about_keys)
+    }
+
     /// Takes whole requests from the front of `input`, as many as the limits allow.
     pub fn receive(
         &mut self,
@@ -88,7 +99,7 @@ impl RespState {
         let known_bytes_max = context.facts.value_bytes_max.max(KEY_BYTES_MAX);
         let mut consumed = 0;
         let mut last_command = None;
-        let mut commands = 0;
+        let (mut commands, mut refusals) = (0, 0);
         let needed = loop {
             if !connection.wants_input() || context.requests.bytes_len() > BATCH_BYTES_MAX {
                 break 0;
@@ -98,7 +109,18 @@ impl RespState {
                 NextCommand::Authenticate => UNKNOWN_ARGUMENT_BYTES_MAX,
                 _ => known_bytes_max,
             };
-            match self.parser.parse(rest, argument_bytes_max) {
+            let parsed = self.parser.parse(rest, argument_bytes_max);
+            if connection.is_refusing {
+                if let Ok(Parsed::Request { consumed: length }) = parsed
+                    && self.may_refuse_unseen(rest)
+                {
+                    (commands, refusals, consumed) =
+                        (commands + 1, refusals + 1, consumed + length);
+                    continue;
+                }
+                answer_refusals(connection, std::mem::take(&mut refusals), context);
+            }
+            match parsed {
                 Ok(Parsed::Incomplete { .. })
                     if self.is_unknown() && rest.len() > UNKNOWN_REQUEST_BYTES_MAX =>
                 {
@@ -146,6 +168,7 @@ impl RespState {
                 }
             }
         };
+        answer_refusals(connection, refusals, context);
         if commands > 0 {
             context.counters.commands += commands;
             if let Some(client) = connection.client(context.clients) {
@@ -202,4 +225,20 @@ fn answer_protocol_error(
     let text = format!("ERR {error}");
     connection.replies.answer(context.buffers, |out| encode::error(out, text.as_bytes()));
     connection.close_after_replies();
+}
+
+/// Answers so many requests in a row as not done.
+fn answer_refusals(connection: &mut Connection, count: usize, context: &mut SessionContext<'_>) {
+    if count == 0 {
+        return;
+    }
+    context.counters.refused += count as u64;
+    connection.replies.answer(context.buffers, |out| {
+        let start = out.len();
+        encode::error(out, errors::of_status(Status::Overloaded).as_bytes());
+        let end = start + count * (out.len() - start);
+        while out.len() < end {
+            out.extend_from_within(start..out.len().min(start + end - out.len()));
+        }
+    });
 }

@@ -69,6 +69,7 @@ pub(crate) fn facts() -> ServerFacts {
         connections_max: 10_000,
         value_bytes_max: 1 << 20,
         request_deadline: Nanos(5_000_000_000),
+        shed_after: Nanos(0),
         durability: Durability::Memory,
         totals: NodeTotals::default(),
         recent_limits: Arc::default(),

@@ -239,3 +239,16 @@ fn a_pipeline_of_writes_that_return_long_values_is_answered_whole() {
         assert_eq!(length, 80 * (value.len() + "$1048576\r\n\r\n".len()), "{command}");
     }
 }
+
+#[test]
+fn refusals_stand_where_their_requests_stood_and_leave_transactions_whole() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.feed(b"SET a 1\r\n");
+    rig.session.set_refusing(true);
+    rig.feed(&[b"GET a\r\n".repeat(6), b"PING\r\nDEL a\r\nMULTI\r\nINCR a\r\n".to_vec()].concat());
+    rig.session.set_refusing(false);
+    let refused = "-TRYAGAIN overloaded\r\n";
+    let expected =
+        format!("+OK\r\n{}+PONG\r\n{refused}+OK\r\n+QUEUED\r\n*1\r\n:2\r\n", refused.repeat(6));
+    assert_eq!(String::from_utf8_lossy(&rig.exchange(b"EXEC\r\n")), expected);
+}

@@ -245,6 +245,7 @@ impl Harness {
                 connections_max: 10_000,
                 value_bytes_max: VALUE_BYTES_MAX,
                 request_deadline: Nanos(5_000_000_000),
+                shed_after: Nanos(0),
                 durability: Durability::Memory,
                 totals: NodeTotals {
                     hits: 3,
