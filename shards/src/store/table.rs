@@ -7,6 +7,10 @@
 //! layout follows F14: N. Bronson, X. Shi, "Open-sourcing F14 for faster, more memory-efficient
 //! hash tables", 2019.)
 //!
+//! A key that has passed a chunk moves back when room is made there (Knuth, TAOCP 6.4, algorithm
+//! R). Otherwise a full cache, which never has its table built anew, would after some hours have
+//! hardly a chunk that nobody went beyond, and a miss would come by dozens.
+//!
 //! The table is cut into parts by the hash. Each grows on its own, by a seventh to a fourth, when
 //! it is nine tenths full: no single write pays for moving a whole shard's index, and a table
 //! stands at about 6.6 bytes per key. The hash is not kept; growing asks for it again, once per key
@@ -20,7 +24,7 @@ mod chunk;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use self::chunk::{Chunk, GROUP, NO_TAG, Row, UNCOUNTED, WIDTH};
+use self::chunk::{Chunk, DISTANCE_MAX, GROUP, NO_TAG, Row, UNCOUNTED, WIDTH};
 use super::arena::Address;
 
 /// Parts of a table, as a power of two.
@@ -180,10 +184,11 @@ impl Part {
 
     /// Adds a key, for which there is room.
     fn insert(&mut self, hash: KeyHash, address: Address) {
-        for chunk_number in self.route(hash) {
+        for (distance, chunk_number) in self.route(hash).enumerate() {
             let chunk = self.chunks.get_mut(chunk_number);
             if let Some(place) = chunk.places_of(NO_TAG).next() {
                 chunk.set(place, hash.tag(), address);
+                chunk.note_distance(place, distance);
                 self.len += 1;
                 return;
             }
@@ -192,16 +197,68 @@ impl Part {
         unreachable!("a part grows before it is full");
     }
 
-    fn remove(&mut self, hash: KeyHash, (at, place): Place) {
-        let home = hash.home(self.chunks.len());
-        let count = self.chunks.len();
-        let mut passed = home;
-        while passed != at {
-            self.chunks.get_mut(passed).discount_passing();
-            passed = if passed + 1 == count { 0 } else { passed + 1 };
-        }
+    fn remove(&mut self, hash: KeyHash, (at, place): Place, keys: &impl Keys) {
+        self.discount_passing(hash.home(self.chunks.len()), at);
         self.chunks.get_mut(at).clear(place);
         self.len -= 1;
+        let mut hole = Some((at, place));
+        while let Some(place) = hole {
+            hole = self.fill(place, keys);
+        }
+    }
+
+    #[inline]
+    fn after(&self, chunk_number: usize) -> usize {
+        if chunk_number + 1 == self.chunks.len() { 0 } else { chunk_number + 1 }
+    }
+
+    /// Counts a key less that has gone on from the chunk `from` to the chunk `to`.
+    #[inline]
+    fn discount_passing(&mut self, mut from: usize, to: usize) {
+        while from != to {
+            self.chunks.get_mut(from).discount_passing();
+            from = self.after(from);
+        }
+    }
+
+    /// Moves a key back to a free place whose chunk it has passed, and returns where it was.
+    #[inline]
+    fn fill(&mut self, (at, free): Place, keys: &impl Keys) -> Option<Place> {
+        let mut from = at;
+        for steps in 1..self.chunks.len() {
+            if self.chunks.get(from).passed() == 0 {
+                break;
+            }
+            from = self.after(from);
+            if let Some((place, distance)) = self.stray(from, steps, keys) {
+                let source = self.chunks.get_mut(from);
+                let (tag, address) = (source.tag(place), source.address(place));
+                source.clear(place);
+                let target = self.chunks.get_mut(at);
+                target.set(free, tag, address);
+                target.note_distance(free, distance - steps);
+                self.discount_passing(at, from);
+                return Some((from, place));
+            }
+        }
+        None
+    }
+
+    /// The place and the distance of a key in a chunk that is `least` chunks from its home, or
+    /// more. Entries are read only where no noted distance will do.
+    #[inline]
+    fn stray(&self, number: usize, least: usize, keys: &impl Keys) -> Option<(usize, usize)> {
+        let (chunk, count) = (self.chunks.get(number), self.chunks.len());
+        let near = chunk.strays().find(|(_, distance)| (least..DISTANCE_MAX).contains(distance));
+        near.or_else(|| {
+            let mut far = chunk.strays().filter(|&(_, distance)| distance == DISTANCE_MAX);
+            far.find_map(|(place, _)| {
+                let hash = keys.hash(chunk.address(place));
+                let distance = (number + count - hash.home(count)) % count;
+                // A key whose memory is damaged stays, or it would spoil the counts of others.
+                (distance >= least && hash.tag() == chunk.tag(place)).then_some((place, distance))
+            })
+        })
     }
 
     /// Moves all keys to a part of another size.
@@ -390,7 +447,7 @@ impl Table {
             self.remove_damaged(address);
             return;
         };
-        part.remove(hash, place);
+        part.remove(hash, place, keys);
         part.changes.count();
         self.len -= 1;
         let chunks = part.chunks.len();
@@ -458,7 +515,10 @@ impl Table {
                 for place in (0..WIDTH).filter(|place| chunk.tag(*place) != NO_TAG) {
                     let hash = keys.hash(chunk.address(place));
                     assert_eq!(hash.tag(), chunk.tag(place));
-                    part.route(hash).take_while(|at| *at != number).for_each(|at| passed[at] += 1);
+                    let way = || part.route(hash).take_while(|at| *at != number);
+                    way().for_each(|at| passed[at] += 1);
+                    let noted = chunk.strays().find(|stray| stray.0 == place).map_or(0, |it| it.1);
+                    assert_eq!(noted, way().count().min(DISTANCE_MAX));
                     len += 1;
                 }
             }
@@ -552,6 +612,35 @@ mod tests {
             table.check(&KEYS);
             let chunks: usize = table.parts.iter().map(|part| part.chunks.len()).sum();
             assert!(chunks <= table.parts.len(), "{chunks} chunks without keys");
+        }
+    }
+
+    /// Chunks that a search for an absent key comes by, on the average.
+    fn chunks_per_miss(part: &Part) -> f64 {
+        let count = part.chunks.len();
+        let is_passed = |number: &usize| part.chunks.get(number % count).passed() > 0;
+        let from = |home| 1 + (home..home + count - 1).take_while(is_passed).count();
+        (0..count).map(from).sum::<usize>() as f64 / count as f64
+    }
+
+    #[test]
+    fn searches_stay_short_while_a_full_cache_turns_its_keys_over() {
+        for keys in [18_000_u32, 19_700, 21_000, 22_000] {
+            let mut part = Part { chunks: Row::new(2_048), ..Part::default() };
+            let mut fresh = 0.0;
+            for number in 0..10 * keys {
+                if number == keys {
+                    fresh = chunks_per_miss(&part);
+                }
+                if let Some(oldest) = number.checked_sub(keys).map(Address::from_bits) {
+                    let place = part.find(hash_of(oldest), |it| it == oldest).expect("it is found");
+                    part.remove(hash_of(oldest), place, &KEYS);
+                }
+                let address = Address::from_bits(number);
+                part.insert(hash_of(address), address);
+            }
+            let churned = chunks_per_miss(&part);
+            assert!(churned < 1.5 * fresh, "{keys} keys: {fresh:.1} chunks, and then {churned:.1}");
         }
     }
 

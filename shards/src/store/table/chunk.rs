@@ -15,11 +15,13 @@ pub(super) const WIDTH: usize = 12;
 pub(super) const NO_TAG: u8 = 0;
 /// A count of passing keys that cannot be kept any more.
 pub(super) const UNCOUNTED: u8 = u8::MAX;
+/// What is noted of a key that is so many chunks from its home, or more.
+pub(super) const DISTANCE_MAX: usize = 3;
 /// Chunks of a group.
 pub(super) const GROUP: usize = 4;
 
 /// One cache line of a part: tags, the number of keys that found no room here and went on (or
-/// [`UNCOUNTED`]), three bytes of nothing, addresses.
+/// [`UNCOUNTED`]), two bits for each key that tell how far it is from its home, addresses.
 ///
 /// Bytes, because the allocator rounds up what is aligned to more: to the next of its sizes. Blocks
 /// of these sizes lie on cache lines all the same.
@@ -28,6 +30,7 @@ pub(super) struct Chunk([u8; CHUNK_BYTES]);
 
 const CHUNK_BYTES: usize = 64;
 const PASSED_AT: usize = WIDTH;
+const DISTANCES_AT: usize = PASSED_AT + 1;
 const ADDRESSES_AT: usize = CHUNK_BYTES - 4 * WIDTH;
 
 impl Chunk {
@@ -67,6 +70,26 @@ impl Chunk {
     /// Forgets the address at a place.
     pub fn clear(&mut self, place: usize) {
         self.0[place] = NO_TAG;
+        self.0[DISTANCES_AT + place / 4] &= !(0b11 << (place % 4 * 2));
+    }
+
+    /// Notes of a key that was just put at a place how many chunks it has passed.
+    #[inline]
+    pub fn note_distance(&mut self, place: usize, distance: usize) {
+        self.0[DISTANCES_AT + place / 4] |= (distance.min(DISTANCE_MAX) as u8) << (place % 4 * 2);
+    }
+
+    /// The keys that are not at home: the place of each, and its distance as far as noted.
+    #[inline]
+    pub fn strays(&self) -> impl Iterator<Item = (usize, usize)> + use<> {
+        let [a, b, c] = [0, 1, 2].map(|byte| self.0[DISTANCES_AT + byte]);
+        let mut bits = u32::from_le_bytes([a, b, c, 0]);
+        std::iter::from_fn(move || {
+            let at = (bits != 0).then(|| bits.trailing_zeros() & !1)?;
+            let distance = bits >> at & 0b11;
+            bits ^= distance << at;
+            Some((at as usize / 2, distance as usize))
+        })
     }
 
     /// Counts a key that found no room here.
@@ -77,7 +100,8 @@ impl Chunk {
     /// Counts a key less of those that found no room here, if they are counted.
     pub fn discount_passing(&mut self) {
         if self.passed() != UNCOUNTED {
-            self.0[PASSED_AT] -= 1;
+            // A key whose memory is damaged may seem to have come by here.
+            self.0[PASSED_AT] = self.passed().saturating_sub(1);
         }
     }
 
