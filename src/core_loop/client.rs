@@ -465,6 +465,8 @@ impl Client {
         let now = lent.context.now.monotonic;
         self.session.pass_time(now);
         if self.session.needs_client() && self.stream.has_hung_up() {
+            // That also ends a wait for room to send, which would keep the descriptor.
+            self.break_off();
             return Next::Close;
         }
         let facts = lent.context.facts;

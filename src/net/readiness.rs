@@ -69,6 +69,8 @@ struct Place {
     socket: Option<RawFd>,
     /// and what has come.
     arrived: Option<Arrived>,
+    /// Whether more has come behind that, of which the kernel does not tell once more.
+    has_more: bool,
     arrivals: Edge,
     room: Edge,
 }
@@ -87,6 +89,8 @@ struct Edge {
     is_raised: bool,
     /// Nobody has to wait any more: the stream has ended, or an error is there to be told.
     is_final: bool,
+    /// Whether the task would go on at once by its own doing, and lets others run first.
+    must_yield: bool,
     waiter: Option<Waker>,
 }
 
@@ -100,6 +104,10 @@ impl Edge {
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if std::mem::take(&mut self.must_yield) {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         if std::mem::take(&mut self.is_raised) || self.is_final {
             return Poll::Ready(());
         }
@@ -169,6 +177,7 @@ impl ReadySet {
                 if let Some(socket) = place.socket_to_receive_from() {
                     reception.note(number, socket);
                 }
+                place.has_more = place.arrived.is_some();
                 place.arrivals.raise(has_ended);
             }
             if is_broken || flags.contains(EventFlags::OUT) {
@@ -211,7 +220,7 @@ impl Registration {
         let place = &mut places.all[self.number as usize];
         let transfer = place.arrived.as_mut()?.take(room);
         if let Some(arrived) = place.arrived.take_if(|arrived| arrived.left_bytes() == 0) {
-            place.arrivals.is_raised |= arrived.was_full();
+            place.arrivals.is_raised |= std::mem::take(&mut place.has_more) || arrived.was_full();
             self.set.reception.borrow_mut().take_back(arrived);
         }
         Some(transfer)
@@ -226,6 +235,13 @@ impl Registration {
     /// Wakes who waits for something to come, as if it had.
     pub fn wake(&self) {
         self.set.places.borrow_mut().all[self.number as usize].arrivals.raise(false);
+    }
+
+    /// The same, but after other tasks have run: a task that wakes itself for as long as its socket
+    /// has something would leave the core no turn, and no timer.
+    pub fn wake_behind_others(&self) {
+        self.set.places.borrow_mut().all[self.number as usize].arrivals.must_yield = true;
+        self.wake();
     }
 
     /// Waits until `socket`, whose registration this is, has room to send, or has ended.
@@ -362,6 +378,42 @@ mod tests {
                         near.readable().await;
                     }
                 }
+            }
+        });
+    }
+
+    fn is_readable_at_once(stream: &Stream) -> bool {
+        let mut context = Context::from_waker(Waker::noop());
+        std::pin::pin!(stream.readable()).poll(&mut context).is_ready()
+    }
+
+    #[test]
+    fn who_has_left_something_on_his_socket_lets_others_run_first() {
+        on_an_executor(|| async {
+            let (near, _far) = pair(&ReadySet::new().expect("a set"));
+            near.look_again();
+            assert!(!is_readable_at_once(&near) && is_readable_at_once(&near));
+        });
+    }
+
+    #[test]
+    fn what_comes_behind_something_that_was_received_ahead_is_told_of() {
+        on_an_executor(|| async {
+            let set = ReadySet::new().expect("a set");
+            let pairs: Vec<_> = (0..5).map(|_| pair(&set)).collect();
+            for (near, _) in &pairs {
+                near.registration.receive_ahead(&near.socket);
+                assert!(!is_readable_at_once(near));
+            }
+            for bytes in [b"first", b"later"] {
+                pairs.iter().for_each(|(_, far)| (&*far).write_all(bytes).expect("written"));
+                assert_eq!(set.look(Duration::from_secs(10)), Look::Found);
+            }
+            let (near, mut received) = (&pairs[0].0, 0);
+            while received < 10 {
+                assert!(is_readable_at_once(near), "nobody tells of the rest");
+                let Transfer::Bytes(count) = receive(near) else { panic!("nothing has come") };
+                received += count;
             }
         });
     }

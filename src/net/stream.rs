@@ -136,7 +136,7 @@ impl Stream {
 
     /// Lets the next wait for something to receive end at once.
     pub fn look_again(&self) {
-        self.registration.wake();
+        self.registration.wake_behind_others();
     }
 
     /// Receives past the protection.
