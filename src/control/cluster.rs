@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
-use shards::ids::NodeId;
+use shards::ids::{NodeId, ShardId};
 use tokio::task::JoinSet;
 
 use super::collector::Collector;
@@ -26,12 +26,16 @@ pub async fn all_shards(collector: &Collector) -> ShardsView {
     let nodes = other_nodes(collector);
     let answers = ask_nodes::<ShardsView>(collector, nodes.clone(), "/v1/shards?local=true").await;
     let unanswered = unanswered(&nodes, &answers);
-    for answer in answers.into_values() {
+    let holds =
+        |node, view: &ShardView| collector.placement().rank(ShardId(view.shard), node).is_some();
+    let mut tellers = vec![collector.config().node; shards.len()];
+    for (node, answer) in answers {
         for theirs in answer.shards {
-            if let Some(ours) = shards.get_mut(usize::from(theirs.shard))
-                && knows_better(&theirs, ours)
+            let place = usize::from(theirs.shard);
+            if let (Some(ours), Some(teller)) = (shards.get_mut(place), tellers.get_mut(place))
+                && weight(&theirs, holds(node, &theirs)) > weight(ours, holds(*teller, ours))
             {
-                *ours = theirs;
+                (*ours, *teller) = (theirs, node);
             }
         }
     }
@@ -62,18 +66,15 @@ fn other_nodes(collector: &Collector) -> BTreeSet<NodeId> {
     collector.placement().nodes().iter().copied().filter(|node| *node != own).collect()
 }
 
-/// Whether another node's view of a shard takes the place of ours: it is newer, or as new and
-/// that of the leader itself.
-fn knows_better(theirs: &ShardView, ours: &ShardView) -> bool {
-    let rank = |view: &ShardView| {
-        let leader = view.leader.as_ref().map(|leader| leader.node);
-        let told_by_leader = view
-            .replicas
-            .iter()
-            .any(|replica| Some(replica.node) == leader && replica.role == RoleView::Leader);
-        (view.term, told_by_leader, leader.is_some())
-    };
-    rank(theirs) > rank(ours)
+/// How much a node's view of a shard counts: the newer one, then that of the leader itself, then
+/// that of a node which `has_replica`. The others never hear that a leader is gone.
+fn weight(view: &ShardView, has_replica: bool) -> impl Ord {
+    let leader = view.leader.as_ref().map(|leader| leader.node);
+    let told_by_leader = view
+        .replicas
+        .iter()
+        .any(|replica| Some(replica.node) == leader && replica.role == RoleView::Leader);
+    (view.term, told_by_leader, has_replica, leader.is_some())
 }
 
 /// Asks several nodes at once, and gives the answers of those that gave one.

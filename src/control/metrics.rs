@@ -104,7 +104,7 @@ const CORE_METRICS: &[CoreMetric] = &[
     ("log_released_segments_total", Kind::Counter, "Segments of no use any more.", |c| {
         c.log.released
     }),
-    ("log_disk_full", Kind::Gauge, "1 while there is no room for the next segment.", |c| {
+    ("log_disk_full", Kind::Gauge, "1 while the next segment lacks room or a descriptor.", |c| {
         c.log.disk_full
     }),
     ("log_failed", Kind::Gauge, "1 once the log could not be written: the core is silent.", |c| {

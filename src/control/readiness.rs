@@ -46,7 +46,9 @@ pub fn judge(
         if counters.log.failed > 0 {
             reasons.push(format!("the log of core {core} could not be written"));
         } else if counters.log.disk_full > 0 {
-            reasons.push(format!("the disk has no room for the log of core {core}"));
+            reasons.push(format!(
+                "the disk has no room for the log of core {core}, or the process no descriptor"
+            ));
         }
     }
     let placement = collector.placement();

@@ -37,7 +37,31 @@ fn line_of_log(cluster: &Cluster, words: &str) -> String {
 
 #[test]
 fn a_shard_that_lost_its_majority_goes_on_from_the_survivor_when_the_operator_says_so() {
-    let mut cluster = Cluster::start(Shape { shards: 2, ..Shape::default() });
+    goes_on_from_the_survivor(1);
+}
+
+/// The survivor's other core has only heard of the leader, and does not hear of its end.
+#[test]
+fn so_it_does_where_nodes_have_several_cores() {
+    goes_on_from_the_survivor(2);
+}
+
+#[test]
+fn so_it_does_beside_a_node_that_has_only_heard_of_the_leader() {
+    let mut cluster = Cluster::start(Shape { nodes: 4, shards: 1, ..Shape::default() });
+    let shard = cluster.shards(1).expect("an answer").remove(0);
+    let node = |it: &serde_json::Value| it["node"].as_u64().expect("a node") as u16;
+    let mut holders: Vec<_> =
+        shard["replicas"].as_array().expect("a list").iter().map(node).collect();
+    holders.sort_by_key(|&holder| holder == node(&shard["leader"]));
+    holders[1..].iter().for_each(|&lost| cluster.kill(lost));
+    cluster.wait("the shard is recovered", Duration::from_secs(20), || {
+        recover(&cluster, holders[0], 0, holders[0], &["--accept-data-loss"]).status.success()
+    });
+}
+
+fn goes_on_from_the_survivor(cores: u16) {
+    let mut cluster = Cluster::start(Shape { shards: 2, cores, ..Shape::default() });
     let mut connection = cluster.resp(3, 7400);
     for key in 0..KEYS {
         let name = format!("key:{key}");
