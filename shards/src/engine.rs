@@ -275,11 +275,6 @@ impl Core {
         self.reads_asked
     }
 
-    /// The error that made this core fall silent, if one did.
-    pub fn poisoned(&self) -> Option<&DiskError> {
-        self.poisoned.as_ref()
-    }
-
     fn take_requests(&mut self, now: Now, batch: &mut RequestBatch, outputs: &mut Outputs) {
         let deadline = Nanos(now.monotonic.0 + self.config.request_deadline.0);
         self.announce_requests(batch);

@@ -252,7 +252,7 @@ fn transfer(node: &Node, shard: u16, to: u16) -> Result<(), CommandError> {
     let document = serde_json::to_string(&TransferWish { to });
     let document = document.map_err(|error| CommandError::Failed(error.to_string()))?;
     let done: TransferDone = node.post(&format!("/v1/shards/{shard}/transfer"), &document)?;
-    let returns = done.returns_to.map(|node| format!("; node {node} takes it back in about 10 s"));
+    let returns = done.returns_to.map(|node| format!("; node {node} takes it back in about 2 s"));
     let returns = returns.unwrap_or_default();
     writeln!(io::stdout(), "shard {} is led by node {}{returns}", done.shard, done.leader)?;
     Ok(())

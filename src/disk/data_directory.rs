@@ -119,7 +119,11 @@ impl DataDirectory {
         let missing = whole.ancestors().take_while(|above| !above.exists()).count();
         fs::create_dir_all(path).map_err(|error| failed(path, error))?;
         for above in whole.ancestors().skip(1).take(missing) {
-            sync_directory(above).map_err(|error| failed(above, error))?;
+            match sync_directory(above) {
+                // One may be allowed to make a directory where one may not read.
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
+                synced => synced.map_err(|error| failed(above, error))?,
+            }
         }
         let at = path.join("lock");
         let lock = File::options().read(true).write(true).create(true).truncate(false).open(&at);

@@ -202,7 +202,7 @@ fn operators_see_and_move_leaders_from_any_node() {
     let table = run(&["shards", &demo.http(3)]);
     assert!(text(&table.stdout).contains("6 shards. Node 1 leads 2"), "{}", text(&table.stdout));
     let moved = run(&["shards", "transfer", "1", "--to=3", &demo.http(1)]);
-    let said = "shard 1 is led by node 3; node 2 takes it back in about 10 s\n";
+    let said = "shard 1 is led by node 3; node 2 takes it back in about 2 s\n";
     assert_eq!(text(&moved.stdout), said, "{}", text(&moved.stderr));
     for node in 1..=3 {
         wait_for("every node has heard of the new leader", || {

@@ -86,6 +86,9 @@ use crate::wal::{RecoveredReplica, Stage};
 const PROPOSED_BYTES_MAX: usize = 8 << 20;
 /// Bytes of commands that may wait to be proposed, or for a read round. Beyond it: overloaded.
 const GATHERED_BYTES_MAX: usize = 32 << 20;
+/// From this index on writes are refused: one without a version would end every replica, and again
+/// at each start. What is left is for stamps.
+const WRITABLE_INDEX_MAX: u64 = Version::INDEX_MAX - (1 << 32);
 /// While a write is under way, commands are gathered up to this many bytes per shard and proposed
 /// at its end: nothing proposed meanwhile would be durable here before the next write, and one
 /// message with all of it costs the followers less than many.
@@ -129,6 +132,8 @@ pub struct Replica {
     lot: (Term, usize),
     gathered: VecDeque<Gathered>,
     gathered_bytes: usize,
+    /// What writes may come to there: nothing once the log is nearly used up.
+    gathered_bytes_max: usize,
     claims: Claims,
     pacing: Pacing,
     /// The first entry that a member lacks who is heard of, as the leader has said last.
@@ -187,7 +192,6 @@ pub struct Replica {
     joins: Vec<(NodeId, ReplicaId)>,
     was_voter: bool,
     stable_ticks: u32,
-    hold_ticks: u32,
     /// Ticks since each node of the shard was last heard of, by rank; few when taking office.
     silent_ticks: Vec<u32>,
     long_messages: LongMessages,
@@ -335,6 +339,7 @@ impl Replica {
             lot: (Term(0), 0),
             gathered: VecDeque::new(),
             gathered_bytes: 0,
+            gathered_bytes_max: GATHERED_BYTES_MAX,
             claims: Claims::new(config.request_deadline),
             pacing: Pacing::new(config.request_deadline),
             lacked_from: Index(0),
@@ -368,7 +373,6 @@ impl Replica {
             joins: Vec::new(),
             was_voter: false,
             stable_ticks: 0,
-            hold_ticks: 0,
             silent_ticks: vec![0; replication],
             long_messages: LongMessages::default(),
             last_at_ticks: [Index(0); KEEPS_UP_TICKS],
@@ -426,7 +430,7 @@ impl Replica {
         if parcel.is_read {
             return self.submit_read(parcel);
         }
-        if self.gathered_bytes + parcel.command.len() > GATHERED_BYTES_MAX
+        if self.gathered_bytes + parcel.command.len() > self.gathered_bytes_max
             && !self.claims.is_awaited(parcel.command, parcel.origin)
         {
             return Err(Status::Overloaded);
@@ -448,7 +452,7 @@ impl Replica {
     ) -> Result<(), Status> {
         assert!(self.leads(), "a command for a replica that does not lead");
         self.operations += 1;
-        if self.gathered_bytes + entry.bytes_len() > GATHERED_BYTES_MAX
+        if self.gathered_bytes + entry.bytes_len() > self.gathered_bytes_max
             && !self.claims.is_awaited(entry.encoded(), origin)
         {
             return Err(Status::Overloaded);
@@ -684,7 +688,9 @@ impl Replica {
         self.tick_touches(courier);
         self.store.free_some();
         self.expire(now.monotonic, courier);
-        self.hold_ticks = self.hold_ticks.saturating_sub(1);
+        if self.raw.raft.raft_log.committed >= WRITABLE_INDEX_MAX {
+            self.gathered_bytes_max = 0;
+        }
         self.last_at_ticks.rotate_left(1);
         self.last_at_ticks[KEEPS_UP_TICKS - 1] = self.log.last();
         for ticks in &mut self.silent_ticks {

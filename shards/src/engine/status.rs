@@ -52,6 +52,10 @@ impl Core {
             status.touches_applied = store.touched();
             status.lease = replica.lease_left(self.clock);
             status.replicas = replica.members();
+            if self.poisoned.is_some() {
+                // raft-rs has heard of nothing since, and may still take itself for the leader.
+                (status.role, status.lease) = (Role::Stopped, None);
+            }
         }
         Some(status)
     }

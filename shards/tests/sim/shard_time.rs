@@ -337,15 +337,16 @@ fn a_survivor_that_lacks_the_last_entry_loses_no_time_for_the_others() {
 fn a_follower_that_catches_up_with_an_idle_shard_learns_the_time() {
     let mut stage = settled_as(Durability::Fsync, 3);
     write_for_ever(&mut stage);
-    for node in [2, 3] {
-        stage.world.crash(NodeId(node), Loss::Memory);
-        stage.pass(3 * SECOND).expect("no violation");
-        write_for_ever(&mut stage);
-        restart(&mut stage, &[node], LONG_NS);
-    }
-    // Their wall clocks are of no use then.
+    stage.world.crash(NodeId(2), Loss::Memory);
+    stage.pass(3 * SECOND).expect("no violation");
+    write_for_ever(&mut stage);
+    restart(&mut stage, &[2], LONG_NS);
+    // The next leader has only that follower to tell it the time.
     step_clocks(&mut stage, &[2, 3], HOUR_MS);
-    stage.world.crash(NodeId(1), Loss::Memory);
+    for node in [1, 3] {
+        stage.world.crash(NodeId(node), Loss::Memory);
+    }
+    stage.world.boot(NodeId(3));
     stage.pass(2 * SECOND).expect("no violation");
     check_on_time("behind two that were away", &mut stage, 2);
 }

@@ -25,8 +25,6 @@ const HEARTBEATS_PER_ELECTION: usize = 3;
 pub(super) const SILENT_TICKS_MAX: u32 = 2 * HEARTBEAT_TICKS;
 /// Ticks without a word after which a leader says that a node is not there (1 s): ten heartbeats.
 pub(super) const ABSENT_TICKS_MIN: u32 = 10 * HEARTBEAT_TICKS;
-/// Ticks for which an operator's transfer keeps the preferred leader out (10 s).
-const TRANSFER_HOLD_TICKS: u32 = 200;
 
 /// Ticks between two heartbeats where followers campaign after `election_ticks` without one.
 pub(super) fn heartbeat_ticks(election_ticks: usize) -> usize {
@@ -135,7 +133,7 @@ impl Replica {
             }
             return;
         }
-        if self.rank == 0 || self.hold_ticks > 0 || avoid.contains(&self.nodes[0]) {
+        if self.rank == 0 || avoid.contains(&self.nodes[0]) {
             self.stable_ticks = 0;
             return;
         }
@@ -173,7 +171,6 @@ impl Replica {
     pub fn transfer_to(&mut self, node: NodeId) -> bool {
         match self.caught_up_voter(node) {
             Some(id) if self.leads() => {
-                self.hold_ticks = TRANSFER_HOLD_TICKS;
                 self.hand_over(id);
                 true
             }

@@ -88,6 +88,23 @@ fn the_only_voter_takes_office_again_when_what_it_has_proposed_is_durable() {
 }
 
 #[test]
+fn a_log_that_is_nearly_used_up_takes_reads_and_no_writes() {
+    let formation = Formation { epoch: 1, members: vec![id(1)] };
+    let mut replica = Replica::found(&config(), now(), ShardId(0), id(1), formation);
+    with_courier(|courier| {
+        replica.tick(now(), &[], courier);
+        replica.raw.raft.raft_log.committed = super::WRITABLE_INDEX_MAX;
+        replica.tick(now(), &[], courier);
+    });
+    let origin = super::Origin::Local(crate::reply::Token::default());
+    for (is_read, outcome) in [(false, Err(super::Status::Overloaded)), (true, Ok(()))] {
+        let (command, deadline) = (b"any", Nanos(9));
+        let parcel = super::Parcel { origin, ordered: false, is_read, command, deadline };
+        assert_eq!(replica.submit(&parcel), outcome);
+    }
+}
+
+#[test]
 fn nothing_is_kept_of_entries_that_raft_does_not_look_at() {
     for msg_type in [
         MessageType::MsgAppendResponse,
