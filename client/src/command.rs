@@ -161,3 +161,15 @@ impl<'a> Command<'a> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_flags_that_answer_a_touch_say_that_the_entry_is_there() {
+        let expire = Command::Expire { key: b"k", time_to_live: Duration::from_secs(1) };
+        let answer = Answer::Value { bytes: b"", flags: 7, version: 1 };
+        assert_eq!(expire.reply(&answer), Some(Reply::Existed(true)));
+    }
+}

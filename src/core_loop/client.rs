@@ -505,7 +505,7 @@ impl Client {
                 }
                 self.shedding.fall_behind(now);
             }
-            // Its input grows no younger while the engine answers what it has under way.
+            // It stays behind while the engine answers what it has under way.
             Next::Resumed if !self.session.waits_for_client() => self.backlog = Backlog::default(),
             // With TLS fewer bytes are received than lay on the socket. How long the others take
             // may be up to the client.

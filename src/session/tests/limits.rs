@@ -252,3 +252,12 @@ fn refusals_stand_where_their_requests_stood_and_leave_transactions_whole() {
         format!("+OK\r\n{}+PONG\r\n{refused}+OK\r\n+QUEUED\r\n*1\r\n:2\r\n", refused.repeat(6));
     assert_eq!(String::from_utf8_lossy(&rig.exchange(b"EXEC\r\n")), expected);
 }
+
+#[test]
+fn a_late_message_is_refused_like_a_late_command() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.session.set_refusing(true);
+    assert_eq!(rig.command("PUBLISH channel message"), "-TRYAGAIN overloaded\r\n");
+    rig.session.set_refusing(false);
+    assert_eq!(rig.command("PUBLISH channel message"), ":0\r\n");
+}
