@@ -111,10 +111,28 @@ impl Schedule {
         self.next_ns = self.piece.due_ns(position).round() as u64;
     }
 
-    /// Gives up all starts before `end_ns`, one by one as they may be random, and says how many
-    /// they were.
+    /// Gives up all starts before `end_ns`, and says how many they were. Of very many random ones
+    /// that is the number to be expected.
     pub fn abandon_before(&mut self, end_ns: u64) -> u64 {
-        let mut abandoned = 0;
+        /// So many are counted one by one.
+        const COUNTED_MAX: u64 = 1_000;
+        let due = self.profile.due_before(end_ns);
+        let skip = |position: f64| {
+            (((due - position) / self.sources as f64) as u64).saturating_sub(COUNTED_MAX)
+        };
+        let (mut abandoned, position) = match &mut self.spacing {
+            Spacing::Constant { position } => {
+                let skipped = skip(*position as f64);
+                *position += skipped * self.sources;
+                (skipped, *position as f64)
+            }
+            Spacing::Poisson { position, .. } => {
+                let skipped = skip(*position);
+                *position += (skipped * self.sources) as f64;
+                (skipped, *position)
+            }
+        };
+        self.place(position);
         while self.next_ns() < end_ns {
             self.advance();
             abandoned += 1;
@@ -141,6 +159,7 @@ pub(crate) struct Schedules {
     schedules: Vec<Schedule>,
     order: BinaryHeap<Reverse<(u64, usize)>>,
     held: Vec<bool>,
+    latest_taken_ns: u64,
 }
 
 impl Schedules {
@@ -152,7 +171,7 @@ impl Schedules {
             .map(|(source, schedule)| Reverse((schedule.next_ns(), source)))
             .collect();
         let held = vec![false; schedules.len()];
-        Schedules { schedules, order, held }
+        Schedules { schedules, order, held, latest_taken_ns: 0 }
     }
 
     /// The earliest start of a source that is not held, and the source.
@@ -166,10 +185,16 @@ impl Schedules {
     pub fn take(&mut self) {
         if let Some(mut top) = self.order.peek_mut() {
             let source = top.0.1;
+            self.latest_taken_ns = self.latest_taken_ns.max(top.0.0);
             let schedule = &mut self.schedules[source];
             schedule.advance();
             top.0.0 = schedule.next_ns();
         }
+    }
+
+    /// The latest of the starts that were taken.
+    pub fn latest_taken_ns(&self) -> u64 {
+        self.latest_taken_ns
     }
 
     /// The earliest start's source cannot take it.
@@ -223,6 +248,14 @@ mod tests {
 
     fn sources(arrivals: Arrivals, rate: f64, count: u32) -> Schedules {
         shaped(arrivals, &Shape::Constant(rate), count)
+    }
+
+    #[test]
+    fn starts_of_an_hour_at_the_highest_rate_are_given_up_without_counting_them() {
+        let abandoned =
+            |arrivals| sources(arrivals, 1e9, 50).abandon_before(3_600 * SECOND_NS) as f64;
+        assert_eq!(abandoned(Arrivals::Constant), 3.6e12);
+        assert!((abandoned(Arrivals::Poisson) - 3.6e12).abs() < 1e4);
     }
 
     fn starts_before(schedules: &mut Schedules, end_ns: u64) -> Vec<u64> {

@@ -2,7 +2,8 @@
 //!
 //! A goal is a figure and the most it may be. Latencies are those of the requests that were
 //! answered; requests that failed count in the error share alone, which has a goal of its own
-//! even where nobody gave one: none may fail.
+//! even where nobody gave one: none may fail. And whatever the goals are, a rate at which the
+//! server falls behind does not meet them: a longer trial would show that.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -21,7 +22,14 @@ enum Figure {
     Max,
     /// The part of the requests that failed.
     Errors,
+    /// For how long the requests were due that had no answer when the last one was.
+    Backlog,
 }
+
+/// The backlog with which a server keeps up, beyond its shortest latency,
+const BACKLOG_NS_MAX: f64 = 100e6;
+/// and the part of a trial that comes on top.
+const BACKLOG_SHARE_MAX: f64 = 0.02;
 
 /// A figure and the most it may be.
 #[derive(Clone, Debug, PartialEq)]
@@ -38,6 +46,13 @@ impl Goal {
         Goal { figure: Figure::Errors, most: 0.0, text: "errors=0".into() }
     }
 
+    /// That the server keeps up with the rate of this run.
+    pub(crate) fn keeping_up(report: &Report) -> Goal {
+        let of_trial_ns = report.measured_s * 1e9 * BACKLOG_SHARE_MAX;
+        let most = report.all.min_ns as f64 + BACKLOG_NS_MAX + of_trial_ns;
+        Goal { figure: Figure::Backlog, most, text: "behind at the end".into() }
+    }
+
     /// Whether it bounds the part of the requests that fail.
     pub fn is_about_errors(&self) -> bool {
         self.figure == Figure::Errors
@@ -50,29 +65,43 @@ impl Goal {
 
     /// How a run misses it; nothing if the run meets it.
     pub fn missed_by(&self, report: &Report) -> Option<String> {
-        let measured = match self.figure {
+        let measured = self.measured(report);
+        (measured > self.most).then(|| match self.figure {
+            Figure::Errors => format!("{}: {:.3} % failed", self.text, measured * 100.0),
+            _ => format!("{}: {:.3} ms", self.text, measured / 1e6),
+        })
+    }
+
+    fn measured(&self, report: &Report) -> f64 {
+        match self.figure {
             Figure::Errors => {
-                let failed = report.failed();
-                let share = failed as f64 / (failed + report.all.count).max(1) as f64;
-                if share > self.most {
-                    return Some(format!("{}: {:.3} % failed", self.text, share * 100.0));
-                }
-                return None;
+                report.failed() as f64 / (report.failed() + report.all.count).max(1) as f64
             }
             Figure::Quantile(quantile) => report.latency_at(quantile) as f64,
             Figure::Mean => report.all.mean_ns,
             Figure::Max => report.all.max_ns as f64,
-        };
-        (measured > self.most).then(|| format!("{}: {:.3} ms", self.text, measured / 1e6))
+            Figure::Backlog => {
+                let afterwards = report.all.count as f64 - report.throughput * report.measured_s;
+                report.setting.rate.map_or(0.0, |rate| afterwards / rate * 1e9)
+            }
+        }
+    }
+
+    /// Whether late sends alone may have made a run miss it. There have to be enough of them, and
+    /// they have to be late enough: what is sent in a burst waits about as long again.
+    pub(crate) fn may_be_missed_by_lateness(&self, report: &Report) -> bool {
+        let generator = &report.generator;
+        generator.late_sends as f64 > self.late_sends_allowed(report.all.count + report.failed())
+            && self.measured(report) - self.most <= 2.0 * generator.lateness_ns_max as f64
     }
 
     /// How many late sends, with that many requests, may decide about it: a tenth of the
     /// requests that may be slower than it says.
-    pub fn late_sends_allowed(&self, requests: u64) -> f64 {
+    fn late_sends_allowed(&self, requests: u64) -> f64 {
         match self.figure {
             Figure::Quantile(quantile) => (1.0 - quantile) * requests as f64 / 10.0,
             Figure::Mean => requests as f64 / 100.0,
-            Figure::Max => 0.0,
+            Figure::Max | Figure::Backlog => 0.0,
             Figure::Errors => f64::INFINITY,
         }
     }

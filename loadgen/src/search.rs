@@ -141,8 +141,9 @@ pub struct Trial {
 
 impl Trial {
     fn judge(rate: f64, goals: &[Goal], report: Report) -> Trial {
-        let missed: Vec<&Goal> =
-            goals.iter().filter(|goal| goal.missed_by(&report).is_some()).collect();
+        let keeping_up = Goal::keeping_up(&report);
+        let goals = goals.iter().chain([&keeping_up]);
+        let missed: Vec<&Goal> = goals.filter(|goal| goal.missed_by(&report).is_some()).collect();
         let generator = limits(&missed, &report);
         let mut missed: Vec<_> = missed.iter().filter_map(|goal| goal.missed_by(&report)).collect();
         if missed.is_empty() && report.all.count == 0 {
@@ -188,7 +189,7 @@ fn limits(missed: &[&Goal], report: &Report) -> Vec<String> {
     let need = generator.threads.iter().map(|thread| thread.cpu + thread.waited);
     let need = need.fold(0.0, f64::max);
     let (late, due) = (generator.late_sends, report.all.count + report.failed());
-    let was_too_late = |goal: &&Goal| late as f64 > goal.late_sends_allowed(due);
+    let was_too_late = |goal: &&Goal| goal.may_be_missed_by_lateness(report);
     let is_excused = |goal: &&Goal| {
         goal.may_be_the_generators(report) && (need > BUSY_SHARE || was_too_late(goal))
     };
@@ -374,6 +375,34 @@ mod tests {
             assert!(trials < 100, "no end: {bisection:?}");
         }
         (bisection.met, bisection.bounded_by(), trials)
+    }
+
+    /// The verdict on 1,000 requests in a second, of which so many were answered within it, and one
+    /// was sent so late.
+    fn verdict(goal: &str, max_ms: u64, in_time: u32, late_ms: u64) -> Verdict {
+        let address = "127.0.0.1:1".parse().expect("an address");
+        let options = at_rate(&Options::new(vec![address], crate::options::Mode::Resp), 1000.0);
+        let mut report = Report::new(&options);
+        (report.all.count, report.all.max_ns) = (1000, max_ms * 1_000_000);
+        (report.measured_s, report.throughput) = (1.0, f64::from(in_time));
+        report.generator.late_sends = u64::from(late_ms > 0);
+        report.generator.lateness_ns_max = late_ms * 1_000_000;
+        Trial::judge(1000.0, &[goal.parse().expect("a goal")], report).verdict
+    }
+
+    #[test]
+    fn a_late_send_excuses_a_latency_of_its_size_and_no_stall_of_the_server() {
+        assert_eq!(verdict("max=5ms", 4, 1000, 3), Verdict::Met);
+        assert_eq!(verdict("max=5ms", 9, 1000, 8), Verdict::GeneratorLimited);
+        assert_eq!(verdict("max=5ms", 9, 1000, 0), Verdict::Missed);
+        assert_eq!(verdict("max=5ms", 2_000, 1000, 8), Verdict::Missed);
+    }
+
+    #[test]
+    fn a_rate_at_which_the_server_falls_behind_meets_no_goal() {
+        assert_eq!(verdict("errors=0", 50, 950, 0), Verdict::Met);
+        assert_eq!(verdict("errors=0", 900, 600, 1), Verdict::Missed);
+        assert_eq!(verdict("errors=0", 900, 600, 400), Verdict::GeneratorLimited);
     }
 
     #[test]

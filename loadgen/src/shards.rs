@@ -178,23 +178,25 @@ impl Shards {
     /// The run is over.
     pub fn end(&mut self, now_ns: u64) {
         for shard in &mut self.shards {
-            if let Some(since_ns) = shard.owed_since_ns {
-                let served_ns = shard.last_done_ns;
-                shard.note(Gap { served_ns, since_ns, again_ns: now_ns, recovered: false });
-            }
+            // Without a gap this thread would be taken to have been served to the end.
+            let (served_ns, since_ns) = (shard.last_done_ns, shard.owed_since_ns.unwrap_or(now_ns));
+            shard.note(Gap { served_ns, since_ns, again_ns: now_ns, recovered: false });
         }
     }
 }
 
 impl Shard {
-    /// Keeps a gap. Those in which nobody is known to have waited make room first.
+    /// Keeps a gap. Those in which nobody is known to have waited make room: two in a row become
+    /// one, so that they do not contradict what other threads have seen meanwhile.
     fn note(&mut self, gap: Gap) {
         if self.gaps.len() >= GAPS_MAX {
-            match self.gaps.iter().position(|gap| !gap.is_unavailability()) {
-                Some(idle) => {
-                    self.gaps.remove(idle);
-                }
-                None => return,
+            let is_idle = |gap: &Gap| !gap.is_unavailability();
+            if let Some(first) = self.gaps.windows(2).position(|pair| pair.iter().all(is_idle)) {
+                self.gaps[first].served_ns = self.gaps.remove(first).served_ns;
+            } else if let Some(idle) = self.gaps.iter().position(is_idle) {
+                self.gaps.remove(idle);
+            } else {
+                return;
             }
         }
         self.gaps.push(gap);
@@ -389,6 +391,16 @@ mod tests {
         assert_eq!(windows(&[down.clone(), shorter]), [(150, 600, true)]);
         assert_eq!(windows(&[down.clone(), idle_then]), [(100, 600, true)]);
         assert_eq!(windows(&[down, served(&up)]), []);
+    }
+
+    #[test]
+    fn a_thread_that_asks_seldom_hides_no_window_that_another_has_seen() {
+        let seldom: Vec<(u64, u64)> = (0..1_000).map(|n| (n * 1_000, n * 1_000 + 1)).collect();
+        for answers in [&seldom[..1], &seldom] {
+            let mut threads = [served(&[(0, 1), (100, 600)]), served(answers)];
+            threads.iter_mut().for_each(|thread| thread.end(1_000_000 * MS));
+            assert_eq!(windows(&threads), [(100, 600, true)], "{} requests", answers.len());
+        }
     }
 
     #[test]

@@ -114,6 +114,22 @@ fn the_window_of_a_leader_that_falls_silent_ends_when_another_leads() {
     assert!(report.warnings.iter().any(|text| text.starts_with(&unanswered)), "{report:?}");
 }
 
+#[test]
+fn the_successor_of_the_only_leader_is_found_whether_that_ends_or_falls_silent() {
+    for falls_silent in [false, true] {
+        let cluster = Cluster::new(0, None);
+        let report = run(open_loop(&cluster, 2_000, 3_000), &mut |_| {
+            match falls_silent {
+                true => cluster.is_second_silent.store(true, Ordering::Relaxed),
+                false => cluster.servers[1].kill(),
+            }
+            cluster.border.store(16_384, Ordering::Relaxed);
+        })
+        .expect("a report");
+        assert!(cluster.seen()[0] > 0, "silent: {falls_silent}, {:?}", report.errors);
+    }
+}
+
 /// Each map that the other server sends names the one that is gone.
 #[test]
 fn requests_for_a_shard_that_stays_down_time_out() {

@@ -80,20 +80,6 @@ fn the_search_ends_with_its_trials() {
     assert_eq!(trials.load(Ordering::Relaxed), 4);
 }
 
-/// No generator sends within a nanosecond, which a goal of ten makes the limit: that such a goal
-/// is missed is never laid at the server's door.
-#[test]
-fn a_goal_that_the_generator_misses_by_itself_is_not_the_servers_failure() {
-    let (server, _) = server(&[true; 50]);
-    let goals = vec!["p50=10ns".parse().expect("a goal")];
-    let wanted = SearchOptions { goals, trials_max: 2, ..goals_from(1000.0) };
-    let outcome = search(&short(&server), &wanted, &mut |_| {}).expect("an outcome");
-    let verdicts: Vec<Verdict> = outcome.trials.iter().map(|trial| trial.verdict).collect();
-    assert_eq!(verdicts, [Verdict::GeneratorLimited; 2]);
-    assert!(outcome.trials[0].generator.iter().any(|text| text.contains("late")));
-    assert_eq!(outcome.rate, None);
-}
-
 #[test]
 fn refusals_are_the_servers_failure_also_where_the_generator_misses_another_goal() {
     let requests = AtomicUsize::new(0);

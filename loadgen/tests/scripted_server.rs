@@ -6,7 +6,7 @@
 
 mod servers;
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -415,6 +415,7 @@ fn in_a_cluster_every_key_goes_straight_to_its_owner() {
             ..options(&cluster.servers[0], Mode::RespCluster)
         });
         assert_eq!((report.all.count, settled(&report), report.redirects), (8000, 8000, 0));
+        assert_eq!(report.generator.connections, 10, "as many as were asked for");
         let [first, second] = [0, 1].map(|index| cluster.seen()[index] - before[index]);
         assert_eq!(first + second, 8000);
         // A quarter of the slots; of 1,000 keys six standard deviations are 82.
@@ -435,6 +436,46 @@ fn a_map_that_is_out_of_date_is_corrected_by_redirects() {
     assert_eq!((report.all.count, settled(&report)), (8000, 8000));
     assert!(report.redirects > 0);
     assert!(cluster.seen()[1] > 2000, "{:?}", cluster.seen());
+}
+
+#[test]
+fn a_request_is_followed_to_a_server_that_leads_nothing_yet() {
+    let store = Arc::new(Store::default());
+    let taker = Arc::clone(&store);
+    let new = Server::new(move |arguments| match is(arguments, "ASKING") {
+        true => Act::Say(b"+OK\r\n".to_vec()),
+        false => Act::Say(taker.reply(arguments)),
+    });
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let (port, target) = (listener.local_addr().expect("an address").port(), new.address.clone());
+    let script = move |arguments: &[Vec<u8>]| match is(arguments, "CLUSTER") {
+        true => Act::Say(
+            format!("*1\r\n*3\r\n:0\r\n:16383\r\n*2\r\n$9\r\n127.0.0.1\r\n:{port}\r\n").into(),
+        ),
+        false => Act::Say(format!("-ASK 1 {target}\r\n").into()),
+    };
+    let old = Server::on(listener, Arc::new(script));
+    let report = measure(Options { connections: 1, ..options(&old, Mode::RespCluster) });
+    assert!(report.all.count > 0, "{:?}", report.errors);
+}
+
+#[test]
+fn what_a_silent_server_was_due_is_missed_although_others_make_up_the_number() {
+    let good = Server::new(|_| Act::Say(b"$-1\r\n".to_vec()));
+    let silent = Server::new(|arguments| match is_probe(arguments) {
+        true => Act::Say(b"$-1\r\n".to_vec()),
+        false => Act::Ignore,
+    });
+    let report = measure(Options {
+        addresses: vec![good.address.clone(), silent.address.clone()],
+        pacing: Pacing::Open { shape: Shape::Constant(2000.0), arrivals: Arrivals::Constant },
+        read_share: 1.0,
+        pipeline: Some(1),
+        requests: Some(1000),
+        timeout: Duration::from_secs(1),
+        ..options(&good, Mode::Resp)
+    });
+    assert!(report.errors.unsent > 500, "{:?}", report.errors);
 }
 
 #[test]

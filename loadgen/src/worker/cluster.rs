@@ -128,10 +128,11 @@ impl<W: Wire> Worker<W> {
         self.mark_dirty(index);
     }
 
-    /// Opens one more connection to a server, if requests wait for more than are being opened.
+    /// Opens one more connection to a server, if requests wait for more than are being opened and
+    /// it has less than its part of them.
     fn grow(&mut self, endpoint: usize, now_ns: u64) {
         let Endpoint { connections, parked, .. } = &self.endpoints[endpoint];
-        if connections.len() >= self.share.connections.len() {
+        if connections.len() >= self.pool_size {
             return;
         }
         let opening = connections
@@ -146,6 +147,27 @@ impl<W: Wire> Worker<W> {
         let index = self.connections.len() - 1;
         if self.open(index, now_ns + CONNECT_NS_MAX).is_err() {
             self.not_opened(index, now_ns);
+        }
+    }
+
+    /// Divides the thread's connections among the servers that serve something now.
+    pub(super) fn divide_connections(&mut self) {
+        let servers = self.endpoints.iter().filter(|endpoint| endpoint.leads).count();
+        self.pool_size = (self.share.connections.len() / servers.max(1)).max(1);
+    }
+
+    /// Connects to a server although the map gives it nothing to serve.
+    fn call(&mut self, endpoint: usize, now_ns: u64) {
+        if self.endpoints[endpoint].connections.is_empty() {
+            self.add_pool(endpoint);
+        }
+        for index in self.endpoints[endpoint].connections.clone() {
+            let state = self.connections[index].state;
+            if matches!(state, State::Closed { retry_at_ns } if now_ns >= retry_at_ns)
+                && self.open(index, now_ns + CONNECT_NS_MAX).is_err()
+            {
+                self.not_opened(index, now_ns);
+            }
         }
     }
 
@@ -229,7 +251,7 @@ impl<W: Wire> Worker<W> {
                     }
                     // The owner will say so again once this server can be reached.
                     None => {
-                        self.grow(usize::from(endpoint), now_ns);
+                        self.call(usize::from(endpoint), now_ns);
                         self.route(flight, now_ns);
                     }
                 }
@@ -251,6 +273,7 @@ impl<W: Wire> Worker<W> {
         self.sink.record.counts().maps += 1;
         routes.apply(&map, &mut self.endpoints);
         routes.map_wanted = map.slots_uncovered() > 0;
+        self.divide_connections();
         self.route_anew(now_ns);
         for endpoint in 0..self.endpoints.len() {
             if self.endpoints[endpoint].leads && self.endpoints[endpoint].connections.is_empty() {
@@ -325,13 +348,21 @@ impl<W: Wire> Worker<W> {
         let open = |index: &usize| self.connections[*index].state == State::Open;
         let in_turn = (1..=count).map(|step| (routes.map_turn + step) % count).filter(open);
         let is_silent = |index: &usize| silent.contains(&self.connections[*index].endpoint);
-        let next =
-            in_turn.min_by_key(is_silent).filter(|next| routes.map_wanted || !is_silent(next));
-        if let Some(index) = next {
+        let next = in_turn.min_by_key(is_silent);
+        let has_nobody_to_ask = next.is_none_or(|next| is_silent(&next));
+        if let Some(index) = next.filter(|next| routes.map_wanted || !is_silent(next)) {
             (routes.map_turn, routes.map_asked_ns) = (index, now_ns);
             // Wanted until an answer comes; the answer may be lost with its connection.
             self.connections[index].push_encoded(client::CLUSTER_SLOTS, Purpose::Map, now_ns);
             self.mark_dirty(index);
+        }
+        // All leaders may have been on one node.
+        if has_nobody_to_ask {
+            for endpoint in 0..self.endpoints.len() {
+                if !self.endpoints[endpoint].leads {
+                    self.call(endpoint, now_ns);
+                }
+            }
         }
     }
 

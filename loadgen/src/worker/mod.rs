@@ -39,7 +39,7 @@ use crate::shards::{Division, Shards};
 use crate::wire::Wire;
 use crate::workload::Workload;
 use exchange::Exchange;
-use routes::{Endpoint, Routes};
+use routes::{Endpoint, Routes, find_or_add};
 use sink::{Check, Failures, Redirects, Sink};
 
 /// How often the loop looks after timeouts, reconnections and the end.
@@ -53,6 +53,8 @@ const BACKOFF_NS_MAX: u64 = 1_000_000_000;
 const CONNECT_NS_MAX: u64 = 2_000_000_000;
 /// Requests in flight per connection while keys are loaded, at least.
 const PREFILL_PIPELINE_MIN: usize = 64;
+/// Where their number ends the requests, one is missed if it was due so long before the last.
+const OVERTAKEN_NS: u64 = 100_000_000;
 /// Timeouts without a single success after which loading the keys, or a run without a set
 /// duration, gives up.
 const STALLED_TIMEOUTS: u32 = 3;
@@ -161,6 +163,8 @@ pub(crate) struct Worker<W> {
     connections: Vec<Connection<W>>,
     endpoints: Vec<Endpoint>,
     routes: Option<Routes>,
+    /// How many connections a server of a cluster gets.
+    pool_size: usize,
     dirty: Vec<usize>,
     random: Random,
     jitter: Random,
@@ -253,6 +257,7 @@ impl<W: Wire> Worker<W> {
             connections: Vec::new(),
             endpoints,
             routes,
+            pool_size: 1,
             dirty: Vec::new(),
             sink,
             operations: Operations::Drawn { left: None },
@@ -272,6 +277,13 @@ impl<W: Wire> Worker<W> {
             lines,
         };
         worker.add_connections();
+        if worker.routes.is_some() {
+            worker.divide_connections();
+            // They are asked for the map when no leader answers.
+            for address in &worker.options.addresses {
+                find_or_add(address, &mut worker.endpoints);
+            }
+        }
         Ok(worker)
     }
 
@@ -359,8 +371,21 @@ impl<W: Wire> Worker<W> {
         let open = self.connections.iter().any(|connection| connection.state == State::Open);
         match latest {
             Some(failure) if !open => Err(failure),
-            _ => Ok(()),
+            _ => self.greet(),
         }
+    }
+
+    /// Lets the connections say what they say first, and waits for the answers: neither belongs
+    /// to the load.
+    fn greet(&mut self) -> Result<(), Error> {
+        let give_up_ns = self.clock.now_ns() + CONNECT_NS_MAX;
+        self.flush_dirty(self.clock.now_ns());
+        while self.connections.iter().any(|connection| connection.in_flight() > 0)
+            && self.clock.now_ns() < give_up_ns
+        {
+            self.exchange(Duration::from_millis(10))?;
+        }
+        Ok(())
     }
 
     /// Writes this thread's share of the keys once.
@@ -651,12 +676,14 @@ impl<W: Wire> Worker<W> {
         let Some(schedules) = &mut self.schedules else { return };
         // What was due in the warm-up and never sent is not part of the measurement.
         schedules.abandon_before(self.times.measure_ns.min(end_ns));
-        let left = match self.operations {
-            Operations::Drawn { left: Some(0) } => return,
-            Operations::Drawn { left: Some(left) } => left,
-            _ => u64::MAX,
+        self.sink.record.counts().unsent += match self.operations {
+            // Other connections have made up the number for those that were held.
+            Operations::Drawn { left: Some(0) } => {
+                schedules.abandon_before(schedules.latest_taken_ns().saturating_sub(OVERTAKEN_NS))
+            }
+            Operations::Drawn { left: Some(left) } => schedules.abandon_before(end_ns).min(left),
+            _ => schedules.abandon_before(end_ns),
         };
-        self.sink.record.counts().unsent += schedules.abandon_before(end_ns).min(left);
     }
 }
 

@@ -114,9 +114,7 @@ impl<W: Wire> Worker<W> {
     /// Connections to a server that was not known when the run began. A replayed key keeps its
     /// connection, so they are made all at once; otherwise more are made when they are needed.
     pub(super) fn add_pool(&mut self, endpoint: usize) {
-        let servers = self.endpoints.iter().filter(|endpoint| endpoint.leads).count().max(1);
-        let share = self.share.connections.len() / servers;
-        let count = if self.is_replaying() { share.max(1) } else { 1 };
+        let count = if self.is_replaying() { self.pool_size } else { 1 };
         (0..count).for_each(|_| self.add_connection(endpoint));
     }
 
