@@ -51,6 +51,8 @@ pub struct Flight {
     pub key: u64,
     /// What it is for.
     pub purpose: Purpose,
+    /// Whether a closed loop has drawn it and not sent it yet. Its latency counts from then.
+    pub is_ahead: bool,
     /// How often it was redirected.
     pub redirects: u8,
     /// The slot of its key, as soon as it has been routed in a cluster.
@@ -65,7 +67,16 @@ impl Flight {
     /// A request that nothing has happened to.
     #[inline]
     pub fn new(intended_ns: u64, key: u64, purpose: Purpose) -> Flight {
-        Flight { intended_ns, own_ns: 0, key, purpose, redirects: 0, slot: 0, server_time: 0 }
+        Flight {
+            intended_ns,
+            own_ns: 0,
+            key,
+            purpose,
+            is_ahead: false,
+            redirects: 0,
+            slot: 0,
+            server_time: 0,
+        }
     }
 }
 

@@ -24,14 +24,19 @@ impl<W: Wire> Worker<W> {
         self.take_map(now_ns);
         match self.options.pacing {
             Pacing::Open { .. } if self.schedules.is_some() => self.issue_due_to_cluster(now_ns),
-            _ => {
-                let connections = self.share.connections.len();
-                let budget = (connections * self.pipeline) as u64;
-                while self.sink.outstanding < budget {
-                    let Some((flight, _)) = self.next_operation(now_ns) else { break };
-                    self.route(flight, now_ns);
-                }
-            }
+            _ => self.fill_connections(now_ns),
+        }
+    }
+
+    /// Closed loop: draws operations until all connections are full. Those for a server without
+    /// room are kept for when it has some, up to as many again; so a slow one holds up the others,
+    /// and every key gets its part.
+    fn fill_connections(&mut self, now_ns: u64) {
+        let budget = (self.share.connections.len() * self.pipeline) as u64;
+        let mut parked = self.parked() as u64;
+        while parked < budget && self.sink.outstanding < budget + parked {
+            let Some((flight, _)) = self.next_operation(now_ns) else { break };
+            parked += u64::from(!self.route(Flight { is_ahead: true, ..flight }, now_ns));
         }
     }
 
@@ -119,8 +124,15 @@ impl<W: Wire> Worker<W> {
         available.back().copied()
     }
 
-    fn push(&mut self, index: usize, flight: Flight, now_ns: u64) {
+    fn push(&mut self, index: usize, mut flight: Flight, now_ns: u64) {
         let Purpose::Operation(kind) = flight.purpose else { return };
+        // What was drawn for the warm-up stays a part of it.
+        let is_measured = |at_ns: u64| at_ns >= self.times.measure_ns;
+        if std::mem::take(&mut flight.is_ahead)
+            && is_measured(flight.intended_ns) == is_measured(now_ns)
+        {
+            flight.intended_ns = now_ns;
+        }
         self.connections[index].push(flight, kind, &self.sink.workload, now_ns);
         if !self.connections[index].has_room(self.pipeline) {
             self.delist(index);

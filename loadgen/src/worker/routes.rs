@@ -3,8 +3,9 @@
 //! Only a run in cluster mode has routes. Each server has a pool of connections: a request takes
 //! one that has room, else it is parked with its server and another connection is opened, up to
 //! an even part of the number that the run was given. Requests for slots that nobody owns wait
-//! apart until a newer map names an owner. Parked requests keep their intended start, so the wait
-//! is part of their latency; one that waits longer than the timeout is *not done*.
+//! apart until a newer map names an owner. Parked requests of an open loop keep their intended
+//! start, so the wait is part of their latency; one that waits longer than the timeout is *not
+//! done*.
 
 use std::collections::VecDeque;
 use std::io;
