@@ -49,7 +49,10 @@ impl Goal {
     /// That the server keeps up with the rate of this run.
     pub(crate) fn keeping_up(report: &Report) -> Goal {
         let of_trial_ns = report.measured_s * 1e9 * BACKLOG_SHARE_MAX;
-        let most = report.all.min_ns as f64 + BACKLOG_NS_MAX + of_trial_ns;
+        // What a warm-up has left is answered within the trial, and makes up for as much.
+        let is_warm = report.seconds.first().is_some_and(|row| row.phase != "measured");
+        let under_way_ns = if is_warm { 0.0 } else { report.all.min_ns as f64 };
+        let most = under_way_ns + BACKLOG_NS_MAX + of_trial_ns;
         Goal { figure: Figure::Backlog, most, text: "behind at the end".into() }
     }
 

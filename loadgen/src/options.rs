@@ -137,8 +137,8 @@ pub struct Options {
     pub mode: Mode,
     /// When requests start.
     pub pacing: Pacing,
-    /// Connections, over all threads. For `RespCluster` they are spread over the leaders, and
-    /// some more are opened where a leader has more requests at a time than connections.
+    /// Connections, over all threads. For `RespCluster` they are divided among the leaders, and
+    /// anew when those change.
     pub connections: u32,
     /// Threads, each with a loop of its own.
     pub threads: u32,

@@ -10,6 +10,7 @@ use crate::arrivals::Schedules;
 use crate::connection::{Connection, Flight, Purpose, State};
 use crate::options::Pacing;
 use crate::record::Failure;
+use crate::shards::UNAVAILABLE_NS_MIN;
 use crate::wire::Wire;
 
 /// Redirects that one request follows. Two servers that name each other end here.
@@ -95,7 +96,9 @@ impl<W: Wire> Worker<W> {
             return self.bind(flight, index, now_ns);
         }
         let Some(index) = self.next_available(endpoint) else {
-            self.endpoints[endpoint].park(flight, now_ns);
+            // The latency of one that is under way is running, and that of the others is not.
+            let goes_first = self.schedules.is_none() && !flight.is_ahead;
+            self.endpoints[endpoint].park(flight, goes_first, now_ns);
             self.grow(endpoint, now_ns);
             return false;
         };
@@ -106,7 +109,10 @@ impl<W: Wire> Worker<W> {
     /// The connection that can take a request to a server now, if there is one.
     fn available_for(&mut self, flight: &Flight, endpoint: usize) -> Option<usize> {
         if !self.is_replaying() {
-            return self.next_available(endpoint);
+            // A closed loop keeps all of them full: this one goes beyond the pipeline.
+            let mut all = self.endpoints[endpoint].connections.iter().copied();
+            let open = all.find(|&index| self.connections[index].state == State::Open);
+            return self.next_available(endpoint).or(open);
         }
         let index = self.connection_to(endpoint, flight);
         let connection = &self.connections[index];
@@ -126,10 +132,12 @@ impl<W: Wire> Worker<W> {
 
     fn push(&mut self, index: usize, mut flight: Flight, now_ns: u64) {
         let Purpose::Operation(kind) = flight.purpose else { return };
-        // What was drawn for the warm-up stays a part of it.
+        // What was drawn for the warm-up stays a part of it, and a wait for a server that is down
+        // has to show.
         let is_measured = |at_ns: u64| at_ns >= self.times.measure_ns;
         if std::mem::take(&mut flight.is_ahead)
             && is_measured(flight.intended_ns) == is_measured(now_ns)
+            && now_ns.saturating_sub(flight.intended_ns) < UNAVAILABLE_NS_MIN
         {
             flight.intended_ns = now_ns;
         }

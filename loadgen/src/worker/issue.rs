@@ -136,7 +136,8 @@ impl<W: Wire> Worker<W> {
     /// Open loop: each connection starts what its own schedule says.
     fn issue_due(&mut self, now_ns: u64) {
         while let Some((start_ns, index)) = self.schedules.as_ref().and_then(Schedules::next) {
-            if start_ns > now_ns || start_ns >= self.times.end_ns {
+            if start_ns > now_ns || start_ns >= self.times.end_ns || !self.has_operations(start_ns)
+            {
                 break;
             }
             let Some(schedules) = &mut self.schedules else { break };

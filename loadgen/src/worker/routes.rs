@@ -53,12 +53,15 @@ impl Endpoint {
         })
     }
 
-    /// Parks a request.
-    pub fn park(&mut self, flight: Flight, now_ns: u64) {
+    /// Parks a request behind the others, unless it `goes_first`.
+    pub fn park(&mut self, flight: Flight, goes_first: bool, now_ns: u64) {
         if self.parked.is_empty() {
             self.parked_since_ns = now_ns;
         }
-        self.parked.push_back(flight);
+        match goes_first {
+            true => self.parked.push_front(flight),
+            false => self.parked.push_back(flight),
+        }
     }
 
     /// Takes the oldest parked request.
