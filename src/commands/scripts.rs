@@ -30,6 +30,7 @@ use shards::transaction::TRANSACTION_COMMANDS_MAX;
 
 use crate::commands::render::Shape;
 use crate::commands::{Execution, errors};
+use crate::scripts::header;
 use crate::scripts::library::{Digest, digest_of};
 use rounds::{Job, Native, Program};
 
@@ -131,7 +132,8 @@ fn run(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>, script: (Dig
         Ok((keys, _)) => keys,
         Err(text) => return execution.error(text),
     };
-    let may_write = !arguments.at(0).to_ascii_lowercase().ends_with(b"_ro");
+    let may_write = !arguments.at(0).to_ascii_lowercase().ends_with(b"_ro")
+        && !header::forbids_writes(&script.1);
     let program = Program::Script { script, may_write };
     add_program(execution, &keys, execution.request.to_vec(), program);
 }

@@ -23,6 +23,9 @@ const REPETITIONS_MAX: u32 = 200;
 /// What it counts for that `gsub` puts a capture into a replacement, which may add no byte.
 const CAPTURE_STEPS: u64 = 4;
 
+/// Jumps that a script may have. Lua's compiler chains them, and passes by a whole chain for each.
+const JUMPS_MAX: usize = 8_192;
+
 /// What a run has left. The runs of a core share one, which each begins anew.
 #[derive(Clone, Debug, Default)]
 pub struct Budget {
@@ -82,6 +85,21 @@ impl Budget {
     }
 }
 
+/// Looks whether a script can be compiled in time: nothing can end the compiler.
+///
+/// # Errors
+/// The text of an error reply, if not.
+pub fn admit_text(text: &[u8]) -> Result<(), String> {
+    let words = text.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_');
+    let jumps = words.filter(|word| matches!(*word, b"and" | b"or" | b"elseif" | b"break"));
+    match jumps.count() {
+        ..=JUMPS_MAX => Ok(()),
+        _ => {
+            Err(format!("ERR a script has up to {JUMPS_MAX} of `and`, `or`, `elseif` and `break`"))
+        }
+    }
+}
+
 /// How many steps a search takes at worst: as many as the text is long, to the power of how many
 /// repetitions have anything behind them that can fail, and as often as there are places to begin.
 fn steps_at_worst(pattern: &[u8], text_len: usize) -> u64 {
@@ -103,12 +121,13 @@ fn steps_at_worst(pattern: &[u8], text_len: usize) -> u64 {
         tried_anew = repeated;
         let is_long = first == b'%' && matches!(rest.get(1), Some(b'b' | b'0'..=b'9'));
         rest = rest.get(length..).unwrap_or_default();
-        if let Some(b'*' | b'+' | b'-' | b'?') = rest.first() {
-            rest = &rest[1..];
-            repeated += 1;
-        } else if is_long {
+        // These cannot be repeated: a star behind them stands for itself.
+        if is_long {
             repeated += 1;
             tried_anew = repeated;
+        } else if let Some(b'*' | b'+' | b'-' | b'?') = rest.first() {
+            rest = &rest[1..];
+            repeated += 1;
         }
     }
     if repeated > REPETITIONS_MAX {
@@ -121,10 +140,11 @@ fn steps_at_worst(pattern: &[u8], text_len: usize) -> u64 {
 
 /// The length of a class in brackets, the first byte of which may be a closing one.
 fn class_len(pattern: &[u8]) -> usize {
-    let mut position = if pattern.get(1) == Some(&b'^') { 3 } else { 2 };
+    let first = if pattern.get(1) == Some(&b'^') { 2 } else { 1 };
+    let mut position = first;
     while let Some(&byte) = pattern.get(position) {
         match byte {
-            b']' => return position + 1,
+            b']' if position > first => return position + 1,
             b'%' => position += 2,
             _ => position += 1,
         }
@@ -153,9 +173,14 @@ mod tests {
             assert!(steps <= PATTERN_STEPS_MAX, "{pattern} {steps}");
         }
         let endless = format!("{}b", "a-".repeat(28));
-        for (pattern, text_len) in
-            [(&endless[..], 40), (".-x", 100_000), (".*.*.*x", 1_000), ("%b()", 400_000)]
-        {
+        for (pattern, text_len) in [
+            (&endless[..], 40),
+            (".-x", 100_000),
+            (".*.*.*x", 1_000),
+            ("%b()", 400_000),
+            ("%b()*", 400_000),
+            ("[%][]-x", 100_000),
+        ] {
             let steps = steps_at_worst(pattern.as_bytes(), text_len);
             assert!(steps > PATTERN_STEPS_MAX, "{pattern} {steps}");
         }

@@ -11,6 +11,8 @@
 //! What it does not do: `bit`, `struct` and `cmsgpack`, RESP3 within scripts, functions (FCALL).
 
 mod budget;
+pub mod header;
+mod json;
 pub mod library;
 pub mod time_limits;
 mod values;
@@ -19,7 +21,7 @@ use std::collections::HashMap;
 
 use mlua::chunk::ChunkMode;
 use mlua::state::{GcIncParams, GcMode};
-use mlua::{Function, Lua, LuaOptions, LuaSerdeExt, StdLib, Table, Value, Variadic};
+use mlua::{Function, Lua, LuaOptions, StdLib, Table, Value, Variadic};
 use proto::resp::{Version, encode};
 
 use budget::Budget;
@@ -153,7 +155,9 @@ impl Scripts {
         if let Some(function) = machine.compiled.get(&digest) {
             return Ok(function.clone());
         }
-        let chunk = machine.lua.load(text).set_name("=user_script").set_mode(ChunkMode::Text);
+        budget::admit_text(text)?;
+        let (_, body) = header::split(text);
+        let chunk = machine.lua.load(body).set_name("=user_script").set_mode(ChunkMode::Text);
         let function = chunk
             .set_environment(machine.world.clone())
             .into_function()
@@ -197,14 +201,12 @@ impl Machine {
             json.json(&value)?;
             lua.create_string(json.into_bytes())
         };
-        let decode = |lua: &Lua, text: mlua::LuaString| {
-            let json: serde_json::Value =
-                serde_json::from_slice(&text.as_bytes()).map_err(mlua::Error::external)?;
-            lua.to_value(&json)
-        };
+        let timed = budget.clone();
+        let decode =
+            move |lua: &Lua, text: mlua::LuaString| json::decode(lua, &text.as_bytes(), &timed);
         cjson.set("encode", lua.create_function(encode)?)?;
         cjson.set("decode", lua.create_function(decode)?)?;
-        cjson.set("null", lua.null())?;
+        cjson.set("null", Value::NULL)?;
         let host = lua.create_table()?;
         host.set("cjson", cjson)?;
         let sha1hex = |_: &Lua, text: mlua::LuaString| Ok(digest_of(&text.as_bytes()).to_string());

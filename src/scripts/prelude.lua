@@ -64,7 +64,10 @@ for _, name in ipairs({ "find", "match", "gmatch", "gfind", "gsub" }) do
   string[name] = function(text, pattern, ...)
     local is_plain = name == "find" and select(2, ...)
     local replacement = name == "gsub" and type((...)) == "string" and (...) or ""
-    host.charge(text, pattern, is_plain and true or false, replacement)
+    -- For these two it is no anchor, and stands for itself.
+    local has_caret = (name == "gmatch" or name == "gfind") and string.sub(pattern, 1, 1) == "^"
+    host.charge(text, has_caret and "%" .. pattern or pattern, is_plain and true or false,
+      replacement)
     return search(text, pattern, ...)
   end
 end

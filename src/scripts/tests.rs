@@ -53,6 +53,10 @@ fn values_change_between_lua_and_resp_as_in_redis() {
         ("return redis.sha1hex('')", "$40 da39a3ee5e6b4b0d3255bfef95601890afd80709 "),
         ("return cjson.encode({a = {1, 2.5, 'x', cjson.null}})", "$22 {\"a\":[1,2.5,\"x\",null]} "),
         ("return cjson.decode('{\"a\":[1,{\"b\":7}]}').a[2].b", ":7 "),
+        ("return cjson.decode('[null, true, -1, 2.5]')[1] == cjson.null", ":1 "),
+        (r#"return cjson.encode('\255\1\n"') == '"\255\\u0001\\n\\""'"#, ":1 "),
+        ("return {map = {a = 1}}", "*2 $1 a :1 "),
+        ("#!lua flags=allow-stale\nreturn 1", ":1 "),
         ("return ('%d-%s'):format(4, ('x'):upper())", "$3 4-X "),
         (
             "return {string.byte('a'), math.floor(2.7), table.concat({1, 2}, ',')}",
@@ -99,6 +103,10 @@ fn a_script_that_fails_says_why_in_one_line_with_a_code() {
         ("return string.find(('('):rep(4e5), '%b()')", "ERR this pattern may take too long"),
         ("return (('a'):rep(1e6)):find(('a'):rep(5e5) .. 'b', 1, true)", "this pattern may take"),
         ("return string.gfind(('a'):rep(1e5), '.-x')", "ERR this pattern may take too long"),
+        ("return (('^'):rep(1e5)):gmatch('^.-x')", "ERR this pattern may take too long"),
+        (&format!("local a return {} a", "a or ".repeat(9_000)), "ERR a script has up to 8192"),
+        ("return #cjson.decode('[' .. ('{\"\":0},'):rep(1e6) .. '0]')", "memory"),
+        ("return cjson.decode('1 2')", "trailing characters"),
         ("return string.find('', ('a*'):rep(2e5))", "ERR this pattern may take too long"),
         ("return (('a'):rep(1e6):gsub('', ('%0'):rep(1e6)))", "ERR this pattern may take too long"),
         (

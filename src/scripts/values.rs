@@ -50,8 +50,8 @@ impl Writer {
     }
 
     /// Writes what a script returned as Redis converts it: numbers lose their fraction, a table is
-    /// an array up to its first nil, or what its `err`, `ok`, `set` or `double` says. Ours alone
-    /// say `nothing` for an array that is not there.
+    /// an array up to its first nil, or what its `err`, `ok`, `map`, `set` or `double` says. Ours
+    /// alone say `nothing` for an array that is not there.
     pub fn reply(&mut self, value: &Value) -> mlua::Result<()> {
         self.reply_at(value, 0)
     }
@@ -69,6 +69,14 @@ impl Writer {
                 } else if let Value::String(text) = table.raw_get::<Value>("ok")? {
                     let text = text.to_string_lossy().replace(['\r', '\n'], " ");
                     encode::simple(&mut self.out, &text);
+                } else if let Value::Table(fields) = table.raw_get::<Value>("map")? {
+                    let count = fields.pairs::<Value, Value>().count();
+                    encode::map(&mut self.out, self.version, count);
+                    for pair in fields.pairs::<Value, Value>() {
+                        let (name, value) = pair?;
+                        self.reply_at(&name, depth + 1)?;
+                        self.reply_at(&value, depth + 1)?;
+                    }
                 } else if let Value::Table(members) = table.raw_get::<Value>("set")? {
                     let count = members.pairs::<Value, Value>().count();
                     encode::set(&mut self.out, self.version, count);
@@ -106,7 +114,7 @@ impl Writer {
             Value::Boolean(value) => value.to_string(),
             Value::LightUserData(pointer) if pointer.0.is_null() => "null".to_owned(),
             Value::Nil => "null".to_owned(),
-            Value::String(text) => quoted(&text.as_bytes()),
+            Value::String(text) => return self.json_string(&text.as_bytes()),
             Value::Table(table) => return self.json_table(table, depth),
             _ => return Err(mlua::Error::runtime("ERR Cannot serialise this value as JSON")),
         };
@@ -128,13 +136,12 @@ impl Writer {
             for (position, pair) in table.pairs::<Value, Value>().enumerate() {
                 let (key, value) = pair?;
                 self.separate(position);
-                let key = match key {
-                    Value::String(text) => quoted(&text.as_bytes()),
-                    Value::Integer(number) => format!("\"{number}\""),
-                    Value::Number(number) => format!("\"{number}\""),
+                match key {
+                    Value::String(text) => self.json_string(&text.as_bytes())?,
+                    Value::Integer(number) => self.json_string(number.to_string().as_bytes())?,
+                    Value::Number(number) => self.json_string(number.to_string().as_bytes())?,
                     _ => return Err(mlua::Error::runtime("ERR Cannot serialise this key as JSON")),
-                };
-                self.out.extend_from_slice(key.as_bytes());
+                }
                 self.out.push(b':');
                 self.json_at(&value, depth + 1)?;
             }
@@ -143,15 +150,36 @@ impl Writer {
         Ok(())
     }
 
+    /// Bytes that are no UTF-8 stay as they are, as in Redis.
+    fn json_string(&mut self, text: &[u8]) -> mlua::Result<()> {
+        self.out.push(b'"');
+        for &byte in text {
+            match byte {
+                b'"' | b'\\' => self.out.extend_from_slice(&[b'\\', byte]),
+                b'\n' => self.out.extend_from_slice(b"\\n"),
+                b'\r' => self.out.extend_from_slice(b"\\r"),
+                b'\t' => self.out.extend_from_slice(b"\\t"),
+                8 => self.out.extend_from_slice(b"\\b"),
+                12 => self.out.extend_from_slice(b"\\f"),
+                ..b' ' => {
+                    let digits = [byte >> 4, byte & 15].map(|n| b"0123456789abcdef"[n as usize]);
+                    self.out.extend(b"\\u00".iter().chain(&digits));
+                }
+                _ => self.out.push(byte),
+            }
+            if self.out.len() > BYTES_MAX {
+                return Err(too_long());
+            }
+        }
+        self.out.push(b'"');
+        Ok(())
+    }
+
     fn separate(&mut self, position: usize) {
         if position > 0 {
             self.out.push(b',');
         }
     }
-}
-
-fn quoted(text: &[u8]) -> String {
-    serde_json::Value::from(String::from_utf8_lossy(text)).to_string()
 }
 
 /// How many elements a table has before its first nil. They are taken out one by one: only some
