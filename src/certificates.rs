@@ -12,11 +12,13 @@ use std::io;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
-use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::{CertificateError, ClientConfig, ClientConnection, ServerConfig, ServerConnection};
 use sockets::encryption::{authorities, certificates, provider};
 
 use crate::net::protection::Protection;
@@ -37,6 +39,8 @@ pub struct Files<'a> {
 pub struct Certificates {
     /// What this node shows.
     chain: Vec<CertificateDer<'static>>,
+    /// When other nodes cease to trust that, in seconds since the epoch.
+    pub expires_unix_s: Option<u64>,
     /// For clients and operators that connect.
     pub for_clients: Arc<ServerConfig>,
     /// For nodes that connect.
@@ -80,6 +84,7 @@ impl Certificates {
         let verifier =
             WebPkiClientVerifier::builder_with_provider(roots.clone(), provider()).build();
         let verifier = verifier.map_err(|error| named(files.authority, error.to_string()))?;
+        let expires_unix_s = expiry(&*verifier, &chain);
         let for_nodes = server().with_safe_default_protocol_versions().map_err(text)?;
         let for_nodes = for_nodes.with_client_cert_verifier(verifier);
         let for_nodes =
@@ -90,6 +95,7 @@ impl Certificates {
         let to_nodes = to_nodes.with_client_auth_cert(chain.clone(), key).map_err(of_key)?;
         let certificates = Certificates {
             chain,
+            expires_unix_s,
             for_clients: Arc::new(for_clients),
             for_nodes: Arc::new(for_nodes),
             to_nodes: Arc::new(to_nodes),
@@ -157,6 +163,25 @@ impl Certificates {
     }
 }
 
+/// The earliest end of a certificate in `chain`. A verifier names the end of the first that it
+/// finds to be over, so that none has to be taken apart here.
+fn expiry(verifier: &dyn ClientCertVerifier, chain: &[CertificateDer<'_>]) -> Option<u64> {
+    /// In the year 10,000, when all are.
+    const NEVER_UNIX_S: u64 = 253_402_300_800;
+    let (own, others) = chain.split_first()?;
+    let end_before = |&unix_s: &u64| {
+        let time = UnixTime::since_unix_epoch(Duration::from_secs(unix_s));
+        match verifier.verify_client_cert(own, others, time) {
+            Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext {
+                not_after,
+                ..
+            })) => Some(not_after.as_secs()),
+            _ => None,
+        }
+    };
+    std::iter::successors(end_before(&NEVER_UNIX_S), end_before).take(chain.len()).last()
+}
+
 #[cfg(test)]
 pub mod tests {
     use std::net::Ipv4Addr;
@@ -173,7 +198,8 @@ pub mod tests {
         let authority_key = KeyPair::generate().expect("a key");
         let root = authority.self_signed(&authority_key).expect("a certificate");
         let issuer = Issuer::new(authority, authority_key);
-        let node = CertificateParams::new(vec![address.to_string()]).expect("parameters");
+        let mut node = CertificateParams::new(vec![address.to_string()]).expect("parameters");
+        node.not_after = rcgen::date_time_ymd(2100, 1, 1);
         let key = KeyPair::generate().expect("a key");
         let certificate = node.signed_by(&key, &issuer).expect("a certificate");
         let files = [
@@ -197,7 +223,8 @@ pub mod tests {
         let read = |certificate: &Path, key: &Path, authority: &Path, address| {
             Certificates::read(Files { certificate, key, authority }, address, false)
         };
-        assert!(read(certificate, key, authority, here).is_ok());
+        let sound = read(certificate, key, authority, here).expect("trusted");
+        assert_eq!(sound.expires_unix_s, Some(4_102_444_800), "its end is known");
         let there = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
         for (outcome, file, reason) in [
             (read(certificate, key, authority, there), certificate, "at 127.0.0.2"),

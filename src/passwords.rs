@@ -61,6 +61,10 @@ impl Passwords {
         if all.iter().any(|line| line.len() > BYTES_MAX) {
             return Err(format!("a password has more than {BYTES_MAX} bytes"));
         }
+        // A blank that is left where a password was removed would let everybody in.
+        if all.iter().any(|line| line.trim() != line) {
+            return Err("a line begins or ends with a blank".into());
+        }
         Ok(Passwords { all: all.into(), are_optional })
     }
 
@@ -122,7 +126,7 @@ mod tests {
             assert_eq!(passwords.admit(password.as_bytes()), is_valid, "{password:?}");
         }
         assert!(!format!("{passwords:?}").contains("old"), "it stands in no log");
-        for text in ["", "\n\n", &"x\n".repeat(17), &"x".repeat(513)] {
+        for text in ["", "\n\n", "new\n \n", "new \n", &"x\n".repeat(17), &"x".repeat(513)] {
             assert!(Passwords::parse(text, false).is_err(), "{} bytes", text.len());
         }
     }

@@ -63,10 +63,20 @@ impl Whom {
             .as_ref()
             .map(|file| trusting(file).map_err(|reason| refuse("--tls-authority", file, reason)));
         // A certificate may be for the name, or for the address behind it.
-        let host = self.addr.rsplit_once(':').map_or(&*self.addr, |(host, _)| host);
-        let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).ok();
+        let name = ServerName::try_from(host_of(&self.addr).to_owned()).ok();
         let passwords = passwords.transpose()?.unwrap_or_default();
         Node::resolve(&self.addr, Caller::new(passwords, trusted.transpose()?, name))
+    }
+}
+
+/// An address without its port, if it has one.
+fn host_of(address: &str) -> &str {
+    let bare = address.trim_matches(['[', ']']);
+    match address.rsplit_once(':') {
+        Some((host, _)) if bare.parse::<std::net::IpAddr>().is_err() => {
+            host.trim_matches(['[', ']'])
+        }
+        _ => bare,
     }
 }
 
@@ -443,6 +453,7 @@ mod tests {
         ] {
             let node = Node::resolve(text, Caller::default()).expect("an address");
             assert_eq!(node.addresses[0].to_string(), address);
+            assert_eq!(host_of(text), node.addresses[0].ip().to_string());
         }
         assert!(Node::resolve("127.0.0.1:http", Caller::default()).is_err());
         assert!(Node::resolve("", Caller::default()).is_err());

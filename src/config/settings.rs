@@ -159,13 +159,15 @@ pub const SETTINGS: &[Setting] = &[
         "port",
         "PORT",
         "7400",
-        "Data port that every core serves: any key, any shard, both protocols",
+        "Data port that every core serves: any key, any shard, both protocols. The same on \
+         every node",
     ),
     setting(
         "core_port_base",
         "PORT",
         "7401",
-        "Data port of core 0; core N has this plus N. What a core does not lead it redirects",
+        "Data port of core 0; core N has this plus N. What a core does not lead it redirects. \
+         The same on every node",
     ),
     setting(
         "peer_port_base",

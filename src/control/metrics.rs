@@ -222,6 +222,11 @@ fn write_node(
     let name = "process_start_time_seconds";
     write_head(page, name, Kind::Gauge, "Start of the process, seconds since the epoch.")?;
     writeln!(page, "{name} {started_unix_s}")?;
+    if let Some(unix_s) = config.certificates.as_ref().and_then(|own| own.expires_unix_s) {
+        let name = "coracle_certificate_expiry_time_seconds";
+        write_head(page, name, Kind::Gauge, "End of the certificate, seconds since the epoch.")?;
+        writeln!(page, "{name} {unix_s}")?;
+    }
     if let Some(bytes) = process::resident_bytes() {
         let name = "process_resident_memory_bytes";
         write_head(page, name, Kind::Gauge, "Resident memory of the process.")?;
