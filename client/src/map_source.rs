@@ -76,20 +76,6 @@ fn fetch_map_from(
     })
 }
 
-/// Sends one RESP request over a connection of its own and returns the whole reply.
-///
-/// # Errors
-/// If there is no whole reply by the deadline, what comes is no RESP, or the server does not let
-/// this client in.
-pub fn round_trip(
-    address: &Address,
-    access: &Access,
-    request: &[u8],
-    deadline: Instant,
-) -> Result<Vec<u8>, Error> {
-    converse(address, access, &[request], deadline)
-}
-
 /// Sends RESP requests over a connection of their own and returns the reply to the last one.
 fn converse(
     address: &Address,

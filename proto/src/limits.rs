@@ -10,9 +10,6 @@ pub const KEY_BYTES_MAX: usize = u16::MAX as usize;
 /// peer frame; larger ones would hold up everything behind them for too long.
 pub const VALUE_BYTES_MAX: usize = 16 << 20;
 
-/// Longest value unless the settings say otherwise, in bytes: memcached's default.
-pub const VALUE_BYTES_DEFAULT: usize = 1 << 20;
-
 /// Most arguments of one request: what Redis allowed for years, and far above honest use.
 pub const ARGUMENTS_MAX: usize = 1_048_576;
 
