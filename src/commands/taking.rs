@@ -18,7 +18,7 @@ use proto::resp::{Version, encode, parse_integer};
 use shards::collections::{Action, Call, Elements, Kind, score_and_name};
 use shards::command::{Command, Operation};
 use shards::ids::{Nanos, ShardId};
-use shards::reply::{Reply, Status};
+use shards::reply::{Class, Reply, Status};
 use shards::request::ReadFrom;
 use shards::transaction::{answers, together};
 
@@ -71,6 +71,8 @@ enum Phase {
     Found(usize),
     /// It is being taken from there.
     Taking(usize),
+    /// What it was offered could not be taken. Its connection has to learn for how long it waits.
+    SetBack,
     /// No key has anything.
     Waiting,
     /// The client has its answer.
@@ -134,7 +136,7 @@ impl Errand for Taker {
 
     fn is_due(&self) -> bool {
         match self.phase {
-            Phase::Unseen(_) | Phase::Found(_) | Phase::Answered => true,
+            Phase::Unseen(_) | Phase::Found(_) | Phase::SetBack | Phase::Answered => true,
             Phase::Looking(..) | Phase::Taking(_) => false,
             Phase::Waiting => self.is_time || self.is_ending,
         }
@@ -147,6 +149,7 @@ impl Errand for Taker {
         context: &mut SessionContext<'_>,
     ) -> Option<usize> {
         match self.phase {
+            Phase::SetBack => self.phase = Phase::Waiting,
             Phase::Unseen(from) if from + 1 < self.keys.len() => {
                 self.look(from, connection, context)
             }
@@ -303,6 +306,11 @@ impl Taker {
                 self.phase = Phase::Unseen(place + 1);
             }
             (Status::NotFound, _) => self.wait(replies, buffers),
+            // Who waits anyway waits for the next leader as well. He would be offered the same at
+            // once, so he lines up only when that is due.
+            (status, _) if status.class() == Class::NotDone && self.counted.is_some() => {
+                self.phase = Phase::SetBack;
+            }
             (Status::Ok, Taking::Pop(_, form)) => {
                 let form = *form;
                 self.finish(replies, buffers, |out| render(&key, form, elements, version, out));

@@ -21,7 +21,7 @@ use proto::resp::request::{Arguments, Parsed, RequestParser};
 use proto::slot;
 use shards::command::{Command, Operation};
 use shards::ids::ShardId;
-use shards::reply::{Reply, Status, Token};
+use shards::reply::{Class, Reply, Status, Token};
 use shards::transaction::{
     TRANSACTION_BYTES_MAX, TRANSACTION_COMMANDS_MAX, answers, may_grow_too_much, together,
 };
@@ -52,6 +52,8 @@ pub struct Transaction {
     is_flawed: bool,
     /// Whether a script is among the requests, or what runs as one.
     has_scripts: bool,
+    /// Whether one of them publishes.
+    has_messages: bool,
 }
 
 /// Bytes of the requests that a connection may queue.
@@ -98,6 +100,7 @@ pub(super) fn queue(
             let transaction = execution.connection.transaction.get_or_insert_default();
             transaction.queued.extend_from_slice(execution.request);
             transaction.queued_count += 1;
+            transaction.has_messages |= spec.is_some_and(|spec| spec.name.ends_with("publish"));
             execution.answer(|out, _| encode::simple(out, "QUEUED"));
         }
         _ => note_refusal(execution.connection, execution.settings),
@@ -124,9 +127,9 @@ pub fn runs_as_script(spec: &CommandSpec) -> bool {
 /// nothing.
 #[cold]
 pub(super) fn company(connection: &Connection, spec: Option<&'static CommandSpec>) -> Company {
-    let has_scripts = connection.transaction.as_ref().is_some_and(|open| open.has_scripts);
-    match spec.map(|spec| spec.name) {
-        Some("exec") if has_scripts => Company::Scripts,
+    match spec.map(|spec| spec.name).zip(connection.transaction.as_ref()) {
+        Some(("exec", open)) if open.has_scripts => Company::Scripts,
+        Some(("exec", open)) if open.has_messages => Company::Reads,
         _ => Company::Requests,
     }
 }
@@ -375,10 +378,16 @@ impl Errand for Commit {
             }
             Status::ConditionFailed => encode::nil_array(&mut out, self.version),
             status if is_single => encode::error(&mut out, errors::of_status(status).as_bytes()),
-            // Each of these commands has this outcome, and the others have theirs.
+            // Each of these commands has this outcome, and the others have theirs. Nobody is told
+            // of what may not have happened.
             status => {
                 for &token in &*tokens {
                     self.aside.answer(&Reply::bare(token, status), None, buffers);
+                }
+                let not_done =
+                    if status.class() == Class::NotDone { status } else { Status::Overloaded };
+                for (token, _) in self.calls.drain(..) {
+                    self.aside.answer(&Reply::bare(token, not_done), None, buffers);
                 }
             }
         }

@@ -215,12 +215,11 @@ impl Client {
 
     /// Takes a message of somebody that the client listens to. Returns how many bytes that adds.
     pub fn push(&mut self, message: &Message<'_>, buffers: &mut BufferPool) -> usize {
-        self.session.push(message, buffers);
+        let length = self.session.push(message, buffers);
         if self.session.is_aborted() {
             // It is owed more than any client may be, and might never make room for that.
             self.break_off();
         }
-        let length = message.channel.len() + message.payload.len();
         self.pushed_bytes += length;
         length
     }

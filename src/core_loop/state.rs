@@ -192,6 +192,7 @@ impl NodeBoard {
             sum.keys += core.keys;
             sum.bytes += core.bytes;
             sum.limit_bytes += core.limit_bytes;
+            sum.shard_limit_bytes = sum.shard_limit_bytes.max(core.shard_limit_bytes);
             sum.eviction = core.eviction.or(sum.eviction);
             sum.hits += core.hits;
             sum.misses += core.misses;
@@ -638,6 +639,7 @@ impl State {
             own.keys_led += if status.role == Role::Leader { status.keys } else { 0 };
             own.bytes += status.bytes;
             own.limit_bytes += status.bytes_max;
+            own.shard_limit_bytes = own.shard_limit_bytes.max(status.bytes_max);
             own.eviction = Some(status.eviction);
             own.hits += status.hits;
             own.misses += status.misses;

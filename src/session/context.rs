@@ -83,6 +83,8 @@ pub struct NodeTotals {
     pub bytes: u64,
     /// Accounted bytes that all replicas here may hold.
     pub limit_bytes: u64,
+    /// The same for the one that may hold most; zero while that is not known.
+    pub shard_limit_bytes: u64,
     /// Which entries are evicted first, once that is known.
     pub eviction: Option<Eviction>,
     /// Reads that found their key.

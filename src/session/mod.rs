@@ -171,11 +171,16 @@ impl Session {
     }
 
     /// Takes a message of somebody that the client listens to.
-    pub fn push(&mut self, message: &Message<'_>, buffers: &mut BufferPool) {
-        if let Protocol::Resp(state) = &self.protocol {
-            let version = state.version();
-            self.connection.replies.push(buffers, |out| message.encode(version, out));
-        }
+    /// Returns how many bytes that takes.
+    pub fn push(&mut self, message: &Message<'_>, buffers: &mut BufferPool) -> usize {
+        let Protocol::Resp(state) = &self.protocol else { return 0 };
+        let (version, mut length) = (state.version(), 0);
+        self.connection.replies.push(buffers, |out| {
+            let before = out.len();
+            message.encode(version, out);
+            length = out.len() - before;
+        });
+        length
     }
 
     /// Scripts whose replies are to come.

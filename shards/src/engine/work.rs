@@ -92,8 +92,11 @@ impl Work {
     pub fn take_value(&mut self, bytes: usize, operation: &Operation<'_>) -> Result<(), Status> {
         let (bytes_max, refusal) = match operation {
             _ if bytes < COUNTED_BYTES_MIN => return Ok(()),
-            Operation::Get { .. } => (READ_BYTES_PER_TURN, Status::Overloaded),
-            // Who asks for parts of values, or about collections, limits that by himself.
+            // All who wait for a stream ask at once.
+            Operation::Get { .. } | Operation::Ask { .. } => {
+                (READ_BYTES_PER_TURN, Status::Overloaded)
+            }
+            // Who asks for parts of values limits that by himself.
             _ if operation.is_read() => return Ok(()),
             _ => (VALUE_BYTES_PER_TURN, Status::AnswersTooLong),
         };
@@ -173,6 +176,8 @@ mod tests {
         let (whole, write) = (Operation::Get { peek: true }, Operation::Flush);
         assert_eq!(work.take_value(READ_BYTES_PER_TURN, &whole), Ok(()));
         assert_eq!(work.take_value(COUNTED_BYTES_MIN, &whole), Err(Status::Overloaded));
+        let entries = Operation::Ask { call: b"", peek: true };
+        assert_eq!(work.take_value(COUNTED_BYTES_MIN, &entries), Err(Status::Overloaded));
         assert_eq!(work.take_value(VALUE_BYTES_PER_TURN - READ_BYTES_PER_TURN, &write), Ok(()));
         assert_eq!(work.take_value(COUNTED_BYTES_MIN, &write), Err(Status::AnswersTooLong));
         assert_eq!(work.take_value(COUNTED_BYTES_MIN - 1, &whole), Ok(()));

@@ -168,7 +168,7 @@ impl Store {
         command: &Command<'_>,
         answer: Answer,
     ) -> Outcome<'_> {
-        let bytes_max = self.bytes.max(self.bytes_max);
+        let bytes_max = self.bytes.max(self.bytes_max + self.excess_bytes_max);
         let effect = match command.operation {
             Operation::Transaction { commands } => self.transact(version, commands, answer),
             _ => self.carry_out(lookup, version, command, answer),

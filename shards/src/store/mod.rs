@@ -229,6 +229,8 @@ pub struct Store {
     scrub: Scrub,
     bytes: u64,
     bytes_max: u64,
+    /// What it may hold beyond that before it evicts: nothing, but on copies for scripts.
+    excess_bytes_max: u64,
     value_bytes_max: u64,
     stamp: Millis,
     /// The value that the last command removed or replaced and that its outcome returns.
@@ -285,6 +287,7 @@ impl Store {
             scrub: Scrub::new(),
             bytes: 0,
             bytes_max: settings.bytes_max.min(SHARD_BYTES_MAX),
+            excess_bytes_max: 0,
             value_bytes_max: settings.value_bytes_max,
             stamp: Millis(0),
             parting: Vec::new(),

@@ -14,6 +14,7 @@
 //!   to a claim, or to a release that has nothing to write.
 //! - A round that has claimed releases, however it ends.
 //! - Scripts of a connection on one shard run in the order in which they came.
+//! - What a script publishes leaves when the earlier scripts of its connection are done.
 //! - What waits is bounded. Beyond that scripts are refused as not done.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -38,6 +39,7 @@ use super::images::{Images, REMEDIES, Remedy, Wish, has_replica};
 use super::stage::{Failure, Found, Mark, Stage, error_reply};
 use crate::commands::errors;
 use crate::commands::transactions::as_it_is;
+use crate::pubsub::bytes_of;
 use crate::scripts::Scripts;
 use crate::scripts::library::Digest;
 use crate::session::context::SessionContext;
@@ -60,6 +62,8 @@ pub(super) const FOUND_BYTES_MAX: usize = VALUE_BYTES_MAX;
 const LOSSES_BEFORE_CLAIM: u32 = 2;
 /// In place of the number of a key: nobody waits for the answer.
 const UNHEEDED: u32 = u32::MAX;
+/// What a script that only reads ends with, if it has seen a write that the shard has refused.
+const MISLED: &str = "TRYAGAIN the script has read what another one failed to write";
 
 /// Carries out a request on a copy of its keys, and appends the reply in the protocol given. What
 /// it did is undone if it returns the text of an error.
@@ -156,6 +160,12 @@ struct Played {
     to: Mark,
 }
 
+impl Played {
+    fn has_written(&self) -> bool {
+        self.to.outcomes > self.from.outcomes
+    }
+}
+
 #[derive(Debug, Default)]
 enum Phase {
     /// There is no round.
@@ -199,7 +209,10 @@ pub struct Rounds {
     due: Vec<ShardId>,
     wishes: Vec<Wish>,
     finished: Vec<Finished>,
-    /// What those have published.
+    /// The scripts that are not done, by their origin, and the messages of those that are done and
+    /// stand behind one.
+    unpublished: BTreeMap<(u32, u32), Option<Vec<Call>>>,
+    /// What may be published now.
     published: Vec<Call>,
     waiting: usize,
     waiting_bytes: usize,
@@ -213,6 +226,7 @@ impl Rounds {
         }
         self.waiting += 1;
         self.waiting_bytes += job.request.len();
+        self.unpublished.insert(job.origin, None);
         let line = self.lines.entry(shard).or_default();
         line.waiting.push_back(job);
         if matches!(line.phase, Phase::Idle) && line.waiting.len() == 1 {
@@ -224,6 +238,7 @@ impl Rounds {
     /// Takes out what waits and was not begun.
     pub fn take_waiting(&mut self) -> Vec<Job> {
         self.due.clear();
+        self.unpublished.clear();
         (self.waiting, self.waiting_bytes) = (0, 0);
         let lines = std::mem::take(&mut self.lines);
         lines.into_values().flat_map(|line| line.waiting).collect()
@@ -263,16 +278,27 @@ impl Rounds {
                 let jobs = std::mem::take(&mut line.jobs);
                 let answers = answers(value.unwrap_or_default(), Token::default());
                 let statuses: Vec<_> = answers.map(|(answer, _)| answer.status).collect();
-                for (job, mut played) in jobs.into_iter().zip(played) {
+                // Keys that have not become on the shard what they became on the copy.
+                let mut astray = BTreeSet::new();
+                for (job, played) in jobs.into_iter().zip(played) {
                     let failure = match reply.status {
+                        Status::Ok if job.keys.iter().any(|key| astray.contains(key)) => {
+                            let misled =
+                                if played.has_written() { errors::PARTLY_DONE } else { MISLED };
+                            failure_of(&played, &outcomes, &statuses).or(Some(misled))
+                        }
                         Status::Ok => failure_of(&played, &outcomes, &statuses),
+                        status if status.class() == Class::Unknown && !played.has_written() => {
+                            Some(errors::of_status(Status::ReadTimeout))
+                        }
                         status => Some(errors::of_status(status)),
                     };
-                    if let Some(text) = failure {
-                        played = Played { reply: error_reply(text), calls: Vec::new(), ..played };
-                    }
-                    self.end(job, played.reply);
-                    self.published.append(&mut played.calls);
+                    let Some(text) = failure else {
+                        self.end(job, played.reply, played.calls);
+                        continue;
+                    };
+                    astray.extend(job.keys.iter().filter(|_| played.has_written()).cloned());
+                    self.refuse(job, text);
                 }
             }
         }
@@ -315,10 +341,22 @@ impl Rounds {
         finished
     }
 
-    fn end(&mut self, job: Job, reply: Vec<u8>) {
+    fn refuse(&mut self, job: Job, text: &str) {
+        self.end(job, error_reply(text), Vec::new());
+    }
+
+    fn end(&mut self, job: Job, reply: Vec<u8>, calls: Vec<Call>) {
+        let bytes = |calls: &[Call]| calls.iter().map(bytes_of).sum::<usize>();
         self.waiting -= 1;
-        self.waiting_bytes -= job.request.len();
+        self.waiting_bytes = self.waiting_bytes - job.request.len() + bytes(&calls);
         self.finished.push(Finished { origin: job.origin, reply });
+        self.unpublished.insert(job.origin, Some(calls));
+        let of_connection = (job.origin.0, 0)..=(job.origin.0, u32::MAX);
+        while let Some((&first, Some(_))) = self.unpublished.range(of_connection.clone()).next() {
+            let calls = self.unpublished.remove(&first).flatten().unwrap_or_default();
+            self.waiting_bytes -= bytes(&calls);
+            self.published.extend(calls);
+        }
     }
 }
 
@@ -356,7 +394,7 @@ impl Line {
             let waited = context.now.monotonic.0.saturating_sub(job.began.0);
             if waited >= context.facts.request_deadline.0 {
                 let text = "TRYAGAIN the script had no turn in time, or others changed its keys";
-                rounds.end(job, error_reply(text));
+                rounds.refuse(job, text);
                 continue;
             }
             if !self.jobs.is_empty() && keys.len() + job.keys.len() > ROUND_KEYS_MAX {
@@ -491,7 +529,7 @@ impl Line {
                 status => errors::of_status(status),
             };
             for job in self.jobs.drain(..) {
-                rounds.end(job, error_reply(text));
+                rounds.refuse(job, text);
             }
             return;
         }
@@ -502,9 +540,8 @@ impl Line {
         // What was read of one key needs no confirmation: it was so at one time.
         if effects.is_empty() && self.jobs.iter().all(|job| job.keys.len() <= 1) {
             self.losses = 0;
-            for (job, mut played) in self.jobs.drain(..).zip(played) {
-                rounds.end(job, played.reply);
-                rounds.published.append(&mut played.calls);
+            for (job, played) in self.jobs.drain(..).zip(played) {
+                rounds.end(job, played.reply, played.calls);
             }
             return;
         }
@@ -528,7 +565,7 @@ impl Line {
             }
             None => {
                 for job in self.jobs.drain(..) {
-                    rounds.end(job, error_reply(errors::TRANSACTION_TOO_LARGE));
+                    rounds.refuse(job, errors::TRANSACTION_TOO_LARGE);
                 }
             }
         }
@@ -546,7 +583,7 @@ impl Line {
         let began = Instant::now();
         let mut played = Vec::new();
         for (place, job) in self.jobs.iter().enumerate() {
-            if place > 0 && began.elapsed() > lua.time_limits.round {
+            if place > 0 && (began.elapsed() > lua.time_limits.round || stage.is_crowded()) {
                 break;
             }
             let from = stage.mark();
@@ -586,7 +623,9 @@ fn failure_of(played: &Played, expected: &[Status], statuses: &[Status]) -> Opti
     // The shard has less room than the script was told, for instance.
     match pairs.into_iter().find(|(expected, status)| expected != status) {
         None => None,
-        Some((_, Some(status))) if range.len() == 1 => Some(errors::of_status(*status)),
+        Some((_, Some(status))) if range.len() == 1 && *status != Status::Ok => {
+            Some(errors::of_status(*status))
+        }
         Some(_) => Some(errors::PARTLY_DONE),
     }
 }

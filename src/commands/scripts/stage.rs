@@ -4,11 +4,13 @@
 //! that write are noted, for the shard to carry out. A script that fails is taken back: the copy is
 //! made anew, with what the scripts before it did.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use proto::notes::Call;
 use proto::resp::request::{Parsed, RequestParser};
 use proto::resp::{Version as Resp, encode};
 use shards::collections::{Action, Call as CollectionCall, Elements, Kind, answer_bytes};
-use shards::command::{Command, Expiry, Operation, SetCondition};
+use shards::command::{Command, ExpireCondition, Expiry, Operation, SetCondition};
 use shards::ids::{Index, Millis, Version};
 use shards::reply::{Reply, Status};
 use shards::store::{
@@ -33,6 +35,9 @@ const NAME_BYTES: usize = 64;
 /// Members of a range that one command removes, at most. No script has time for more, and it could
 /// not be ended meanwhile.
 const REMOVED_MAX: u64 = 1 << 17;
+
+const STREAM_IN_TRANSACTION: &str = "EXECABORT beside scripts, and commands on several keys, a \
+     transaction can add entries to streams, and do nothing else with them";
 
 /// A key and what it holds.
 #[derive(Debug)]
@@ -80,6 +85,8 @@ pub struct Stage<'f> {
     searches: Option<Searches>,
     /// Whether the job under way has looked into a collection that is missing.
     has_missed: bool,
+    /// Whether a key was given a date to expire at.
+    has_dates: bool,
     /// What the command under way has read of collections, in bytes.
     asked_bytes: usize,
     /// What the last script has published.
@@ -99,6 +106,7 @@ impl<'f> Stage<'f> {
             outcomes: Vec::new(),
             searches: Some(Searches::default()),
             has_missed: false,
+            has_dates: false,
             asked_bytes: 0,
             calls: Vec::new(),
             published_bytes: 0,
@@ -106,8 +114,44 @@ impl<'f> Stage<'f> {
     }
 
     /// The commands that write, their outcomes, and an empty store for the next stage.
-    pub fn finish(self, context: &SessionContext<'_>) -> (Vec<u8>, Vec<Status>, Store) {
+    pub fn finish(mut self, context: &SessionContext<'_>) -> (Vec<u8>, Vec<Status>, Store) {
+        if self.has_dates {
+            self.repeat_dates();
+        }
         (self.effects, self.outcomes, self.store.renewed(settings(context)))
+    }
+
+    /// A date may have passed when the shard comes to it. A write behind it then makes the key
+    /// anew, which would stay for ever. So such a key is given its date once more at the end.
+    fn repeat_dates(&mut self) {
+        let (mut dates, mut endangered) = (BTreeMap::new(), BTreeSet::new());
+        let (mut encoded, mut repeated) = (&self.effects[..], Vec::new());
+        while let Ok((Command { key, operation }, length)) = Command::decode(encoded) {
+            encoded = &encoded[length..];
+            let date = match operation {
+                Operation::TakeOver { from, .. } => dates.get(from).copied(),
+                _ => date_of(&operation),
+            };
+            match date {
+                Some(date) => _ = dates.insert(key, date),
+                None => endangered.extend(dates.get(key).map(|&date| (key, date))),
+            }
+        }
+        for (key, date) in endangered {
+            let command = Command { key, operation: Operation::Inspect { peek: true } };
+            let found = self.store.read(&command, self.store.stamp());
+            if matches!(found, ReadOutcome::Done(found) if found.expires_at == Some(date)) {
+                let (expiry, condition) = (Expiry::At(date), ExpireCondition::Always);
+                let operation = Operation::Expire { expiry, condition, return_value: false };
+                Command { key, operation }.encode(&mut repeated);
+            }
+        }
+        self.effects.extend(repeated);
+    }
+
+    /// Whether another job might leave no room for the dates that are repeated.
+    pub fn is_crowded(&self) -> bool {
+        self.has_dates && self.found.len() + 2 * self.outcomes.len() >= TRANSACTION_COMMANDS_MAX
     }
 
     /// How much was written so far.
@@ -380,7 +424,14 @@ impl<'f> Stage<'f> {
             if deadline.has_passed() {
                 return Err(Failure::Error("ERR the transaction takes too long".to_owned()));
             }
-            replies.extend(self.call(request, context));
+            if replies.len() > FOUND_BYTES_MAX {
+                return Err(Failure::Error(errors::READS_TOO_MUCH.to_owned()));
+            }
+            let reply = self.call(request, context);
+            if reply == error_reply(errors::STREAM_ON_COPY) {
+                return Err(Failure::Error(STREAM_IN_TRANSACTION.to_owned()));
+            }
+            replies.extend(reply);
             // What is a script by itself was not carried out, and waits.
             for script in context.scripts.take_waiting() {
                 std::mem::swap(&mut self.aside, inner);
@@ -474,22 +525,25 @@ impl<'f> Stage<'f> {
 
     /// Carries a command out on the copy, and returns its reply.
     fn call(&mut self, request: &[u8], context: &mut SessionContext<'_>) -> Vec<u8> {
-        let Stage { store, aside, effects, outcomes, searches, calls, published_bytes, .. } = self;
+        let Stage { store, aside, effects, outcomes, searches, has_dates, .. } = self;
         aside.run(request, context);
         if aside.has_errand() {
             // It would keep the replies of all that comes behind it.
             *aside = Aside::detached(Resp::Resp2);
             return error_reply(errors::TRANSACTION_TOO_LARGE);
         }
-        let mut refusal = None;
+        let (mut refusal, mut read_bytes) = (None, 0);
         aside.carry_out(context.buffers, |token, command, replies| {
-            if let Some(text) = why_not_on_copy(store, command) {
+            // One request can ask for the same value many thousand times.
+            let too_much = (read_bytes > FOUND_BYTES_MAX).then_some(errors::READS_TOO_MUCH);
+            if let Some(text) = too_much.or_else(|| why_not_on_copy(store, command)) {
                 refusal = Some(text);
                 return replies.push(Reply::bare(token, Status::TooLarge), None);
             }
             if command.operation.is_read() {
                 let stamp = store.stamp();
                 if let ReadOutcome::Done(outcome) = store.read(command, stamp) {
+                    read_bytes += outcome.value.map_or(0, <[u8]>::len);
                     outcome.push_to(replies, token);
                 }
                 return;
@@ -500,19 +554,24 @@ impl<'f> Stage<'f> {
             }
             let outcome = store.apply(written(outcomes.len()), command, Answer::Wanted);
             if let Operation::Transaction { commands } = command.operation {
-                effects.extend_from_slice(commands);
                 let moved = answers(outcome.value.unwrap_or_default(), token).next();
                 let (reply, value) = moved.unwrap_or((Reply::bare(token, Status::Invalid), None));
-                outcomes.push(reply.status);
+                if !may_succeed_on_shard(reply.status) {
+                    effects.extend_from_slice(commands);
+                    outcomes.push(reply.status);
+                }
                 return replies.push(reply, value);
             }
-            note(effects, command, &outcome);
-            outcomes.push(outcome.status);
+            if !may_succeed_on_shard(outcome.status) {
+                *has_dates |= date_of(&command.operation).is_some();
+                note(effects, command, &outcome);
+                outcomes.push(outcome.status);
+            }
             outcome.push_to(replies, token);
         });
         for (token, call) in aside.take_calls() {
-            *published_bytes += bytes_of(&call);
-            calls.push(call);
+            self.published_bytes += bytes_of(&call);
+            self.calls.push(call);
             // Nothing is published before the script is done, so nobody has got it yet.
             aside.answer(&Reply::bare(token, Status::Ok), Some(b":0\r\n"), context.buffers);
         }
@@ -583,12 +642,33 @@ fn removes_too_much(store: &mut Store, key: &[u8], call: CollectionCall<'_>) -> 
     matches!(store.read(&command, stamp), ReadOutcome::Done(found) if found.number > REMOVED_MAX)
 }
 
+/// Whether a command that was refused so on the copy might not be on the shard, whose clock has
+/// gone on and whose limit may be another. It has changed nothing, and is not sent.
+fn may_succeed_on_shard(status: Status) -> bool {
+    matches!(status, Status::ConditionFailed | Status::Exists | Status::TooLarge)
+}
+
+/// The date that an operation lets its key expire at.
+fn date_of(operation: &Operation<'_>) -> Option<Millis> {
+    match *operation {
+        Operation::Set { expiry: Expiry::At(date), .. }
+        | Operation::Expire { expiry: Expiry::At(date), .. } => Some(date),
+        _ => None,
+    }
+}
+
 /// Notes a command for the shard to carry out. What it left to chance is named there: the shard has
 /// the members of a set in another order, and would choose others; and its clock has gone on, so
-/// that an entry of a stream would have another id than the script was told.
+/// that an entry of a stream would have another id than the script was told, and deadlines would
+/// compare otherwise.
 fn note(effects: &mut Vec<u8>, command: &Command<'_>, outcome: &Outcome<'_>) {
     let call = match command.operation {
         Operation::Change { call } if outcome.status == Status::Ok => CollectionCall::decode(call),
+        Operation::Expire { expiry, return_value, .. } if outcome.status == Status::Ok => {
+            let condition = ExpireCondition::Always;
+            let operation = Operation::Expire { expiry, condition, return_value };
+            return Command { key: command.key, operation }.encode(effects);
+        }
         _ => None,
     };
     let Some((call, answer)) = call.zip(outcome.value) else { return command.encode(effects) };
@@ -660,6 +740,10 @@ fn copy(found: &[Found], spare: Option<Store>, context: &SessionContext<'_>) -> 
             return_old: false,
         };
         store.apply(reply.version, &Command { key, operation }, Answer::Unwanted);
+    }
+    // A script is to learn here what the shard has no room for, before it has written the rest.
+    if context.facts.totals.shard_limit_bytes > 0 {
+        store.refuse_as_shard_of(context.facts.totals.shard_limit_bytes);
     }
     store
 }

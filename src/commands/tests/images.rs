@@ -312,3 +312,42 @@ fn a_script_does_not_begin_to_remove_a_range_that_it_has_no_time_for() {
     assert!(node.eval(&remove(131_073), "k").contains(errors::REMOVES_TOO_MUCH));
     assert_eq!(node.eval(&remove(131_072), "k"), ":131072");
 }
+
+impl Follower {
+    fn limit(&mut self, bytes_max: u64) {
+        self.other("", Operation::Limit { bytes_max: Some(bytes_max), eviction: None });
+    }
+}
+
+#[test]
+fn a_script_whose_second_write_has_no_room_in_the_shard_has_not_done_the_first() {
+    let mut node = Follower::new();
+    node.fill("{q}from", Kind::List, 0..1);
+    node.fill("{q}to", Kind::List, 0..1_000);
+    let bytes_max = node.leader.bytes() + 100;
+    node.limit(bytes_max);
+    node.rig.facts.totals.shard_limit_bytes = bytes_max;
+    let script = "redis.call('LPUSH', KEYS[2], redis.call('RPOP', KEYS[1]))";
+    node.send(&["EVAL", script, "2", "{q}from", "{q}to"]);
+    let reply = node.reply();
+    assert!(reply.starts_with("-ERR the collection would need more memory"), "{reply}");
+    assert_eq!(node.command("LLEN {q}from"), ":1");
+}
+
+#[test]
+fn a_write_that_a_script_was_refused_does_not_happen_although_the_shard_has_room() {
+    let mut node = Follower::new();
+    node.rig.facts.totals.shard_limit_bytes = 1_000;
+    node.send(&["EVAL", "redis.pcall('SET', 'k', ('x'):rep(2000)) return 1", "1", "k"]);
+    assert_eq!((node.reply(), node.command("EXISTS k")), (":1".into(), ":0".into()));
+}
+
+#[test]
+fn no_script_is_told_of_a_write_that_the_shard_has_refused_to_another() {
+    let mut node = Follower::new();
+    node.limit(1_000);
+    node.send(&["EVAL", "redis.call('SET', 'k', ('x'):rep(2000))", "1", "k"]);
+    node.send(&["EVAL", "return redis.call('EXISTS', 'k')", "1", "k"]);
+    let replies = node.reply();
+    assert!(replies.starts_with("-ERR") && replies.contains("-TRYAGAIN"), "{replies}");
+}

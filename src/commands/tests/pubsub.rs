@@ -115,6 +115,43 @@ fn a_transaction_publishes_when_it_is_done_and_only_then() {
 }
 
 #[test]
+fn a_transaction_of_which_one_shard_refuses_its_part_publishes_nothing() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.command("HELLO 3");
+    rig.command("SUBSCRIBE c");
+    rig.engine.key_failure = Some((b"first".to_vec(), Status::Overloaded));
+    let output = rig.exchange(b"MULTI\r\nSET first 1\r\nSET b 1\r\nPUBLISH c m\r\nEXEC\r\n");
+    let (queued, refused) = ("+QUEUED\r\n".repeat(3), "-TRYAGAIN overloaded\r\n");
+    assert_eq!(text(&output), format!("+OK\r\n{queued}*3\r\n{refused}+OK\r\n{refused}"));
+    assert_eq!(rig.session.outstanding(), 0);
+}
+
+#[test]
+fn messages_of_transactions_and_scripts_follow_the_writes_that_were_asked_before_them() {
+    for input in [
+        "SET k v\r\nMULTI\r\nPUBLISH c k\r\nEXEC\r\n",
+        "EVAL \"redis.call('SET', 'k', 1)\" 1 k\r\nEVAL \"redis.call('PUBLISH', 'c', 'k')\" 0\r\n",
+    ] {
+        let mut rig = Rig::new(PortKind::AnyCore);
+        rig.command("HELLO 3");
+        rig.command("SUBSCRIBE c");
+        rig.feed(input.as_bytes());
+        rig.advance_scripts();
+        assert!(rig.pubsub.asked.is_empty(), "a listener could read the old value: {input}");
+        assert!(text(&rig.exchange(b"")).contains("message"), "{input}");
+    }
+}
+
+#[test]
+fn a_message_counts_for_all_that_is_sent_of_it() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.command("PING");
+    let pattern = Some(&[b'*'; 4_000][..]);
+    let message = Message { is_sharded: false, pattern, channel: b"a", payload: b"" };
+    assert_eq!(rig.session.push(&message, &mut rig.buffers), rig.output().len());
+}
+
+#[test]
 fn a_script_publishes_when_it_is_done_and_only_then() {
     let mut rig = Rig::new(PortKind::AnyCore);
     rig.command("HELLO 3");

@@ -397,6 +397,73 @@ fn a_sketch_that_expires_on_the_way_to_its_shard_leaves_no_fragment() {
     assert!(rig.command("PFCOUNT k").starts_with(':'));
 }
 
+/// Runs a script on the key `k`, and lets time pass between that and its commit.
+fn eval_slowly(rig: &mut Rig, script: &str, passing_ms: u64) -> String {
+    rig.feed(format!("EVAL \"{script}\" 1 k\r\n").as_bytes());
+    rig.answer();
+    rig.advance_scripts();
+    rig.now.wall.0 += passing_ms;
+    String::from_utf8_lossy(&rig.exchange(b"")).into_owned()
+}
+
+#[test]
+fn deadlines_compare_on_the_shard_as_they_did_for_the_script() {
+    for (arguments, reply, left) in [("100 'GT'", ":0\r\n", ":90"), ("95 'LT'", ":1\r\n", ":95")] {
+        let mut rig = Rig::new(PortKind::AnyCore);
+        rig.command("SET k v PX 100");
+        let script = format!("return redis.call('PEXPIRE', 'k', {})", arguments.replace(' ', ","));
+        assert_eq!(eval_slowly(&mut rig, &script, 10), reply, "{arguments}");
+        dialogue(&mut rig, &[("PTTL k", left)]);
+    }
+}
+
+#[test]
+fn a_key_whose_date_passes_on_the_way_to_its_shard_does_not_stay_for_ever() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    let date = rig.now.wall.0 + 5;
+    let script =
+        format!("redis.call('SET', 'k', 0, 'PXAT', {date}) return redis.call('INCR', 'k')");
+    assert_eq!(eval_slowly(&mut rig, &script, 10), ":1\r\n");
+    dialogue(&mut rig, &[("EXISTS k", ":0")]);
+}
+
+#[test]
+fn a_script_that_writes_nothing_is_never_unknown() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.feed(b"EVAL \"redis.call('INCR', 'k')\" 1 k\r\nEVAL \"return 1\" 1 k\r\n");
+    rig.answer();
+    rig.fail_with(Some(Status::LinkLost));
+    let output = String::from_utf8_lossy(&rig.exchange(b"")).into_owned();
+    let codes: Vec<_> = output.lines().filter_map(|line| line.split(' ').next()).collect();
+    assert_eq!(codes, ["-UNKNOWN", "-TRYAGAIN"]);
+}
+
+#[test]
+fn one_call_cannot_read_the_same_value_without_end() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.request(&[b"SET", b"k", &[b'v'; 1_000_000]]);
+    let script = "local t = {} for i = 1, 30 do t[i] = 'k' end redis.call('MGET', unpack(t))";
+    let reply = eval(&mut rig, script, &["1", "k"]);
+    assert!(reply.contains("read up to 16 MiB"), "{reply}");
+    let transaction = format!("MULTI\r\nEVAL return 0\r\n{}EXEC\r\n", "GET k\r\n".repeat(30));
+    assert!(rig.exchange(transaction.as_bytes()).len() < 1_000);
+}
+
+#[test]
+fn a_transaction_that_cannot_acknowledge_beside_a_script_does_nothing() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    let script = "EVAL \"redis.call('INCR', KEYS[1])\" 1 {s}n";
+    let output = rig.exchange(format!("MULTI\r\n{script}\r\nXACK s g 1-0\r\nEXEC\r\n").as_bytes());
+    assert!(String::from_utf8_lossy(&output).contains("-EXECABORT"));
+    dialogue(&mut rig, &[("EXISTS {s}n", ":0")]);
+}
+
+#[test]
+fn a_script_that_says_that_it_only_reads_cannot_write() {
+    let script = "#!lua flags=no-writes\nredis.call('DEL', 'k')";
+    assert!(eval(&mut Rig::new(PortKind::AnyCore), script, &["1", "k"]).contains("read-only"));
+}
+
 #[test]
 fn a_key_that_was_removed_is_not_on_the_copy_of_the_next_round() {
     let mut rig = Rig::new(PortKind::AnyCore);

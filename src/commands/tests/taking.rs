@@ -121,6 +121,21 @@ fn who_waits_is_told_when_the_node_stops_and_when_taking_fails() {
 }
 
 #[test]
+fn who_cannot_take_what_he_is_offered_for_want_of_a_leader_waits_on() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    assert_eq!(rig.command("BLPOP a 0"), "");
+    let sequence = rig.waiting.asked[0].waiter.expect("somebody").sequence;
+    rig.fail_with(Some(Status::NoLeader));
+    assert!(rig.session.offer(sequence, 0));
+    rig.waiting.asked.clear();
+    rig.feed(b"");
+    rig.answer();
+    assert!(rig.session.wants_input(), "or nothing would wake its task, which has no timer");
+    assert_eq!(text(&rig.exchange(b"")), "");
+    assert!(rig.waiting.asked.last().is_some_and(|wait| !wait.is_over), "he lines up again");
+}
+
+#[test]
 fn no_reply_is_kept_back_for_a_command_that_waits_for_other_clients() {
     let mut rig = Rig::new(PortKind::AnyCore);
     rig.feed(b"PING\r\nBLPOP jobs 0\r\n");

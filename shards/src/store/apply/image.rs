@@ -7,7 +7,7 @@
 use super::super::entries::{NO_DEADLINE, Reference};
 use crate::collections::{Kind, Segmented};
 use crate::ids::{Millis, Version};
-use crate::store::{Store, point};
+use crate::store::{SHARD_BYTES_MAX, Store, point};
 
 /// See the module's description. It can be handed to another thread.
 #[derive(Clone, Debug)]
@@ -35,6 +35,13 @@ impl Store {
             stamp: self.stamp,
             collection: self.entries.image(address)?,
         })
+    }
+
+    /// From now on refuses what a shard of this size would, and evicts nothing, as that does within
+    /// a transaction. This is for stores of scripts, which no log fills.
+    pub fn refuse_as_shard_of(&mut self, bytes_max: u64) {
+        self.bytes_max = bytes_max.min(SHARD_BYTES_MAX);
+        self.excess_bytes_max = SHARD_BYTES_MAX - self.bytes_max;
     }
 
     /// Lets a key have what an image has, with its version and deadline. Nothing is evicted for it:
