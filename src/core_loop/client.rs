@@ -186,6 +186,12 @@ impl Client {
         self.in_flight + self.session.scripts()
     }
 
+    /// Asks for the memory that the reply to the request `sequence` needs.
+    #[inline]
+    pub fn warm(&self, sequence: u32) {
+        self.session.warm(sequence);
+    }
+
     /// Takes a reply of the engine, one of `replies`. If there is more to ask, it goes to
     /// `requests`.
     pub fn reply(

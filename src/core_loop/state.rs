@@ -41,6 +41,10 @@ use crate::session::context::{NodeTotals, SessionCounters};
 use crate::session::{BufferPool, CoreReads, PortKind, ServerFacts, Session, SessionContext};
 use crate::waiting::{Waiting, WaitingClients};
 
+/// With so many replies in a turn, the slots of their requests have left the processor's caches.
+const WARMED_REPLIES_MIN: usize = 512;
+/// How many replies ahead they are asked for then.
+const WARMED_AHEAD: usize = 8;
 /// Connections that are looked after at a time. With ten thousand it would take a millisecond, in
 /// which nobody gets an answer. Tests have few.
 const CHECKED_AT_A_TIME: usize = if cfg!(test) { 2 } else { 512 };
@@ -429,7 +433,16 @@ impl State {
             replies.push(Reply::bare(token, Status::Ok), Some(&reply));
         }
         let headers = std::mem::take(&mut replies.headers);
+        let mut ahead = headers.iter().skip(match headers.len() {
+            WARMED_REPLIES_MIN.. => WARMED_AHEAD,
+            all => all,
+        });
         for reply in &headers {
+            if let Some(Reply { token, .. }) = ahead.next()
+                && let Some(client) = self.clients.get(ConnectionId(token.connection))
+            {
+                client.warm(token.sequence);
+            }
             let id = ConnectionId(reply.token.connection);
             let Some(client) = self.clients.get_mut(id) else {
                 match reply.token.connection {

@@ -146,6 +146,12 @@ impl Session {
         }
     }
 
+    /// Asks for the memory that the reply to the request `sequence` needs.
+    #[inline]
+    pub fn warm(&self, sequence: u32) {
+        self.connection.replies.warm(sequence);
+    }
+
     /// Takes the engine's reply to a request of this session, which is one of `replies`, in any
     /// order. If there is more to ask, it goes to `requests`.
     pub fn reply(

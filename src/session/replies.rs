@@ -39,7 +39,7 @@ use crate::commands::render::RespReply;
 use crate::session::context::BufferPool;
 pub use core_reads::CoreReads;
 use core_reads::Share;
-use long_reads::{CHAINS, LongRead, PartialRead};
+use long_reads::{Chains, LongRead, PartialRead};
 #[cfg(test)]
 pub use order::CHAINED_READS_MAX;
 use order::Order;
@@ -329,8 +329,7 @@ pub struct ReplyQueue {
     /// Whether a slot that writes nothing has become output since the last send.
     has_unsent_reads: bool,
     order: Order,
-    /// The newest read in parts of each chain.
-    chains: [u32; CHAINS],
+    chains: Chains,
     /// Reads whose values come in several parts, or may.
     long_reads: Vec<LongRead>,
     /// Bytes that they have gathered.
@@ -444,6 +443,14 @@ impl ReplyQueue {
                 .push_back(Slot { encoded, ..Slot::new(ReplyContext::Resp(RespReply::default())) });
         }
         self.check_overflow();
+    }
+
+    /// Asks for the memory of the slot `sequence`, which is about to be answered.
+    #[inline]
+    pub fn warm(&self, sequence: u32) {
+        if let Some(slot) = self.slots.get(sequence.wrapping_sub(self.head) as usize) {
+            shards::store::prefetch_fields(slot);
+        }
     }
 
     /// Takes the engine's reply to one of the requests. `value` is the reply's value. What more

@@ -43,8 +43,19 @@ const PARTS_UNDER_WAY_MAX: usize = 2;
 const RESTARTS_MAX: u32 = 3;
 /// Reads of which one connection gets values of up to a megabyte whole, at the same time.
 const WHOLE_READS: usize = 8;
-/// Chains of reads in parts.
-pub(super) const CHAINS: usize = 16;
+/// Chains of reads in parts. Each write passes by one, which has eight reads in the longest
+/// pipeline with as many reads as writes.
+const CHAINS: usize = 64;
+
+/// The newest read of each chain.
+#[derive(Debug)]
+pub(super) struct Chains([u32; CHAINS]);
+
+impl Default for Chains {
+    fn default() -> Self {
+        Chains([0; CHAINS])
+    }
+}
 
 /// What a slot knows of a read that asked for the first part of a value.
 #[derive(Clone, Copy, Debug)]
@@ -188,7 +199,7 @@ pub(super) fn halvings(in_front: usize, whole_reads: usize) -> u8 {
 fn chain_of(key: &[u8], shard: ShardId) -> usize {
     let tail = key.last_chunk::<4>().map_or(key.len() as u32, |tail| u32::from_le_bytes(*tail));
     let mixed = (tail ^ u32::from(shard.0)).wrapping_mul(0x9e37_79b1);
-    (mixed >> 28) as usize % CHAINS
+    (mixed >> (u32::BITS - CHAINS.ilog2())) as usize
 }
 
 impl ReplyQueue {
@@ -201,7 +212,7 @@ impl ReplyQueue {
         key: &[u8],
         peek: bool,
     ) -> PartialRead {
-        let chain = &mut self.chains[chain_of(key, shard)];
+        let chain = &mut self.chains.0[chain_of(key, shard)];
         let earlier = std::mem::replace(chain, sequence);
         PartialRead { read_from: self.read_from, peek, earlier }
     }
@@ -221,7 +232,7 @@ impl ReplyQueue {
             }
             return;
         }
-        let mut offset = self.chains[chain_of(key, shard)].wrapping_sub(self.head) as usize;
+        let mut offset = self.chains.0[chain_of(key, shard)].wrapping_sub(self.head) as usize;
         while let Some(slot) = self.slots.get(offset) {
             let Some(partial) = slot.partial else { return };
             self.protect_read(offset, shard, Some(key), requests);
