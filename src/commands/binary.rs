@@ -43,7 +43,7 @@ use proto::memcached::{
 use shards::collections::{self, Kind};
 use shards::command::{Command as EngineCommand, ExpireCondition, Operation, SetCondition};
 use shards::ids::{Nanos, ShardId, Version};
-use shards::reply::{Class, Reply, Status};
+use shards::reply::{Class, Reply, Status, Token};
 use shards::request::ReadFrom;
 
 use crate::cluster_map::{ClusterMap, Ownership};
@@ -421,6 +421,15 @@ fn keyed(
     let (port, read_from) = (connection.port(), connection.replies.read_from());
     let route = route(command.key, vbucket, settings.features, port, read_from, context.cluster);
     match route {
+        // What a refusal takes, answers lack.
+        Route::Engine(_) if connection.is_refusing => {
+            context.counters.refused += 1;
+            context.counters.late += 1;
+            let refusal = Reply::bare(Token::default(), Status::Overloaded);
+            connection
+                .replies
+                .answer(context.buffers, |out| reply.render(&refusal, None, b"", out));
+        }
         Route::Engine(shard) => {
             let held = match reply.success {
                 Success::Value(ReturnKey::Yes) => command.key,

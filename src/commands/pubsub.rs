@@ -169,6 +169,7 @@ pub(super) fn publish_sharded(execution: &mut Execution<'_, '_>, arguments: Argu
 
 fn publish_to(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>, is_sharded: bool) {
     let (channel, payload) = (arguments.at(1), arguments.at(2));
+    execution.context.counters.late += u64::from(execution.connection.is_refusing);
     if execution.connection.is_refusing || execution.context.pubsub.exchange.is_full() {
         return execution.error(errors::of_status(Status::Overloaded));
     }

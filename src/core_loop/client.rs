@@ -52,6 +52,9 @@ const BATCH_BYTES_MAX: usize = 4 << 20;
 /// Bytes written to one connection before the others get their turn. A large value leaves in
 /// pieces.
 const SEND_BYTES_MAX: usize = 256 << 10;
+/// Room on the socket of a connection that is shed. With less than one receive takes it would seem
+/// to have caught up after each, while its queue stands in the client.
+const SHED_SOCKET_BYTES: libc::c_int = 2 << 20;
 /// How long a client may leave its replies lying without taking any.
 const SEND_DEADLINE: Duration = Duration::from_secs(60);
 /// A request that has begun must end within so many seconds,
@@ -478,7 +481,11 @@ impl Client {
         let has_queued = self.standing == Standing::Called;
         // The other half of its time is for carrying it out.
         let is_late = self.backlog.age(now) > facts.request_deadline.0 / 2;
-        let next = match self.shedding.refuses(now, facts.shed_after, has_queued) || is_late {
+        let is_shed = self.shedding.refuses(now, facts.shed_after, has_queued);
+        if has_queued && self.shedding == Shedding::Refusing(now) {
+            self.stream.widen(SHED_SOCKET_BYTES);
+        }
+        let next = match is_shed || is_late {
             true => self.receive_and_refuse(lent),
             false => self.receive(false, lent),
         };
@@ -526,11 +533,11 @@ impl Client {
     fn receive_and_refuse(&mut self, lent: &mut Lent<'_>) -> Next {
         let (first, length) =
             (self.session.next_sequence(), lent.context.requests.requests().len());
-        let refused = lent.context.counters.refused;
+        let late = lent.context.counters.late;
         self.session.set_refusing(true);
         let next = self.receive(true, lent);
         self.session.set_refusing(false);
-        *lent.late_commands += lent.context.counters.refused - refused;
+        *lent.late_commands += lent.context.counters.late - late;
         self.refuse_from(first, length, lent);
         // What it waited for may just have been refused.
         let goes_on = self.session.wants_input() && !self.is_held_back(lent.congestion);

@@ -817,8 +817,10 @@ fn who_stays_behind_is_refused_until_he_has_caught_up_and_is_served_then() {
         let accepted = client.in_flight() as usize;
         assert!(client.take_share(), "it had to queue");
         drop(state);
+        let stream = shared.state.borrow().clients.get(*last).expect("it is open").stream();
         while shared.read_client(*last) == Next::Again {}
         assert_eq!(gathered(), before, "it was to be refused");
+        assert!(stream.receive_buffer_bytes() >= 1 << 20, "its queue is to show");
         wait_until("all is answered", || {
             shared.state.borrow_mut().turn(&mut FollowUps::default());
             shared.read_client(*last) == Next::Readable

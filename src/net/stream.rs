@@ -259,6 +259,33 @@ impl Stream {
         let _ = self.socket.shutdown(how);
     }
 
+    /// Lets the kernel take in about so many bytes ahead of their receiver, if it takes fewer.
+    ///
+    /// Linux makes room for what a receiver says it waits for, up to half of the largest size in
+    /// `tcp_rmem`, and keeps that. `SO_RCVBUF` would end its own tuning, and is mostly limited to
+    /// what a connection begins with. A socket that refuses stays as it is.
+    pub fn widen(&self, bytes: libc::c_int) {
+        for awaited in [bytes, 1] {
+            let (value, length) = ((&raw const awaited).cast(), size_of::<libc::c_int>() as _);
+            // SAFETY: the option is an `int`, which lives through the call. No crate here has it.
+            unsafe {
+                libc::setsockopt(
+                    self.as_raw_fd(),
+                    libc::SOL_SOCKET,
+                    libc::SO_RCVLOWAT,
+                    value,
+                    length,
+                )
+            };
+        }
+    }
+
+    /// How many it takes in, with what it needs beside them.
+    #[cfg(test)]
+    pub fn receive_buffer_bytes(&self) -> usize {
+        self.socket.recv_buffer_size().expect("an open socket")
+    }
+
     /// Lets the other end see a reset instead of an end when the socket is closed. One that refuses
     /// is broken already.
     pub fn reset_on_close(&self) {

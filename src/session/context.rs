@@ -54,6 +54,8 @@ pub struct SessionCounters {
     pub refused: u64,
     /// Of those, the ones answered with a redirection.
     pub redirections: u64,
+    /// And the ones that had waited too long.
+    pub late: u64,
     /// Wrong passwords.
     pub wrong_passwords: u64,
 }

@@ -233,6 +233,7 @@ fn answer_refusals(connection: &mut Connection, count: usize, context: &mut Sess
         return;
     }
     context.counters.refused += count as u64;
+    context.counters.late += count as u64;
     connection.replies.answer(context.buffers, |out| {
         let start = out.len();
         encode::error(out, errors::of_status(Status::Overloaded).as_bytes());

@@ -342,6 +342,19 @@ fn a_value_above_the_limit_is_refused_and_skipped_without_being_kept() {
 }
 
 #[test]
+fn late_requests_are_refused_in_their_places_and_never_reach_the_engine() {
+    let mut harness = Harness::new(PortKind::AnyCore);
+    harness.session.set_refusing(true);
+    let set = Request::new(store(StoreMode::Set, b"k", b"v"), 1);
+    harness.send(&encoded(&[set, quiet(get(b"k"), 2), Request::new(Command::Noop, 3)]));
+    let answers = harness.responses();
+    let outcome: Vec<_> = answers.iter().map(|answer| (answer.opaque, answer.status)).collect();
+    assert_eq!(outcome, [(1, Wire::BUSY), (3, Wire::OK)]);
+    harness.session.set_refusing(false);
+    assert_eq!(harness.ask(Request::new(get(b"k"), 4)).status, Wire::NOT_FOUND);
+}
+
+#[test]
 fn a_request_under_way_is_told_from_an_idle_connection() {
     let mut harness = Harness::new(PortKind::AnyCore);
     let noop = encoded(&[Request::new(Command::Noop, 1)]);
