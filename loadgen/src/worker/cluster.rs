@@ -4,13 +4,12 @@ use std::collections::{BTreeSet, VecDeque};
 
 use client::{Address, ClusterMap, Redirect, RedirectScope};
 
-use super::routes::{Endpoint, PARKED_MAX, find_or_add};
+use super::routes::{Endpoint, PARKED_MAX, count_standstill, find_or_add};
 use super::{CONNECT_NS_MAX, Worker};
 use crate::arrivals::Schedules;
 use crate::connection::{Connection, Flight, Purpose, State};
 use crate::options::Pacing;
 use crate::record::Failure;
-use crate::shards::UNAVAILABLE_NS_MIN;
 use crate::wire::Wire;
 
 /// Redirects that one request follows. Two servers that name each other end here.
@@ -32,7 +31,7 @@ impl<W: Wire> Worker<W> {
     /// Closed loop: draws operations until all connections are full. Those for a server without
     /// room are kept for when it has some, up to as many again; so a slow one holds up the others,
     /// and every key gets its part.
-    fn fill_connections(&mut self, now_ns: u64) {
+    pub(super) fn fill_connections(&mut self, now_ns: u64) {
         let budget = (self.share.connections.len() * self.pipeline) as u64;
         let mut parked = self.parked() as u64;
         while parked < budget && self.sink.outstanding < budget + parked {
@@ -75,7 +74,9 @@ impl<W: Wire> Worker<W> {
         flight.slot = slot;
         let Some(routes) = &mut self.routes else { return false };
         let is_read = matches!(flight.purpose, Purpose::Operation(kind) if kind.is_read());
-        let server = if is_read { routes.reader(slot) } else { routes.owner(slot) };
+        // A pipeline goes to one replica, as a client sends it.
+        let in_a_row = if flight.is_ahead { self.pipeline } else { 1 };
+        let server = if is_read { routes.reader(slot, in_a_row) } else { routes.owner(slot) };
         match server {
             Some(endpoint) => self.give(flight, endpoint, now_ns),
             None => {
@@ -112,7 +113,7 @@ impl<W: Wire> Worker<W> {
             // A closed loop keeps all of them full: this one goes beyond the pipeline.
             let mut all = self.endpoints[endpoint].connections.iter().copied();
             let open = all.find(|&index| self.connections[index].state == State::Open);
-            return self.next_available(endpoint).or(open);
+            return self.next_available(endpoint).or(open.filter(|_| self.schedules.is_none()));
         }
         let index = self.connection_to(endpoint, flight);
         let connection = &self.connections[index];
@@ -132,12 +133,10 @@ impl<W: Wire> Worker<W> {
 
     fn push(&mut self, index: usize, mut flight: Flight, now_ns: u64) {
         let Purpose::Operation(kind) = flight.purpose else { return };
-        // What was drawn for the warm-up stays a part of it, and a wait for a server that is down
-        // has to show.
+        // What was drawn for the warm-up stays a part of it.
         let is_measured = |at_ns: u64| at_ns >= self.times.measure_ns;
         if std::mem::take(&mut flight.is_ahead)
             && is_measured(flight.intended_ns) == is_measured(now_ns)
-            && now_ns.saturating_sub(flight.intended_ns) < UNAVAILABLE_NS_MIN
         {
             flight.intended_ns = now_ns;
         }
@@ -308,6 +307,7 @@ impl<W: Wire> Worker<W> {
         let (mut waiting, mut waited_since_ns) = (VecDeque::new(), Vec::new());
         for (queue, since_ns) in self.queues() {
             waited_since_ns.push((!queue.is_empty()).then_some(*since_ns));
+            count_standstill(queue, *since_ns, now_ns);
             waiting.append(queue);
         }
         self.waiting = 0;

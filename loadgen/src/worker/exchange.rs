@@ -48,7 +48,11 @@ impl<W: Wire> Worker<W> {
         ready.extend(self.readiness.wait(span).map_err(Error::System)?);
         for group in ready.chunks(GROUP_MAX) {
             self.attend(group);
-            self.flush_dirty(self.clock.now_ns());
+            let now_ns = self.clock.now_ns();
+            if self.routes.is_some() && self.schedules.is_none() && !self.is_replaying() {
+                self.fill_connections(now_ns);
+            }
+            self.flush_dirty(now_ns);
         }
         ready.clear();
         self.exchange.ready = ready;

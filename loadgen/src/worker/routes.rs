@@ -14,6 +14,7 @@ use std::net::SocketAddr;
 use client::{Address, ClusterMap, ReadFrom};
 
 use crate::connection::Flight;
+use crate::shards::UNAVAILABLE_NS_MIN;
 
 /// Requests that one thread parks; an open loop starts no more until there is room. They are
 /// small, and more than a second's worth at any rate one thread reaches hardly helps anybody.
@@ -53,21 +54,32 @@ impl Endpoint {
         })
     }
 
-    /// Parks a request behind the others, unless it `goes_first`.
+    /// Parks a request behind the others, or ahead of those that were only drawn if it `goes_first`.
     pub fn park(&mut self, flight: Flight, goes_first: bool, now_ns: u64) {
         if self.parked.is_empty() {
             self.parked_since_ns = now_ns;
         }
         match goes_first {
-            true => self.parked.push_front(flight),
+            true => {
+                self.parked.insert(self.parked.partition_point(|other| !other.is_ahead), flight)
+            }
             false => self.parked.push_back(flight),
         }
     }
 
     /// Takes the oldest parked request.
     pub fn unpark(&mut self, now_ns: u64) -> Option<Flight> {
+        count_standstill(&mut self.parked, self.parked_since_ns, now_ns);
         self.parked_since_ns = now_ns;
         self.parked.pop_front()
+    }
+}
+
+/// Lets the wait of requests that were drawn ahead count, if their queue has not moved for as long
+/// as it takes for a server to be down.
+pub(super) fn count_standstill(queue: &mut VecDeque<Flight>, since_ns: u64, now_ns: u64) {
+    if now_ns.saturating_sub(since_ns) >= UNAVAILABLE_NS_MIN {
+        queue.iter_mut().for_each(|flight| flight.is_ahead = false);
     }
 }
 
@@ -83,6 +95,8 @@ pub(super) struct Routes {
     read_from: ReadFrom,
     /// Which of them is next.
     reader_turn: usize,
+    /// How many reads that one has had.
+    reads_in_turn: usize,
     /// Requests for slots without an owner.
     pub homeless: VecDeque<Flight>,
     /// Since when the oldest of them waits.
@@ -106,6 +120,7 @@ impl Routes {
             readers: Vec::new(),
             read_from,
             reader_turn: 0,
+            reads_in_turn: 0,
             homeless: VecDeque::new(),
             homeless_since_ns: 0,
             map_wanted: false,
@@ -155,14 +170,17 @@ impl Routes {
     }
 
     /// The server for the next read of the slot, as an index of an endpoint: all who may answer
-    /// take turns.
+    /// take turns, with so many reads `in_a_row`.
     #[inline]
-    pub fn reader(&mut self, slot: u16) -> Option<usize> {
+    pub fn reader(&mut self, slot: u16, in_a_row: usize) -> Option<usize> {
         let Some(&run) = self.readers_of_slot.get(usize::from(slot)) else {
             return self.owner(slot);
         };
         let readers = &self.readers[usize::from(run)];
-        self.reader_turn = self.reader_turn.wrapping_add(1);
+        self.reads_in_turn += 1;
+        if self.reads_in_turn >= in_a_row {
+            (self.reader_turn, self.reads_in_turn) = (self.reader_turn.wrapping_add(1), 0);
+        }
         let place = self.reader_turn.checked_rem(readers.len());
         let reader = place.and_then(|place| readers.get(place));
         reader.map(|reader| usize::from(*reader)).or_else(|| self.owner(slot))
@@ -251,8 +269,8 @@ mod tests {
         ] {
             let mut endpoints = Vec::new();
             let mut routes = Routes::new(&map, read_from, &mut endpoints);
-            assert_eq!([(); 4].map(|()| routes.reader(7)), expected.map(Some));
-            assert_eq!((routes.owner(7), routes.reader(200)), (Some(0), None));
+            assert_eq!([(); 4].map(|()| routes.reader(7, 1)), expected.map(Some));
+            assert_eq!((routes.owner(7), routes.reader(200, 1)), (Some(0), None));
         }
     }
 
@@ -267,7 +285,7 @@ mod tests {
         let mut routes = Routes::new(&first, ReadFrom::Replica, &mut endpoints);
         routes.apply(&second, &mut endpoints);
         for (slot, expected) in [(0, [0, 0]), (99, [0, 0]), (100, [1, 0]), (16_383, [1, 0])] {
-            assert_eq!([(); 2].map(|()| routes.reader(slot)), expected.map(Some), "slot {slot}");
+            assert_eq!([(); 2].map(|()| routes.reader(slot, 1)), expected.map(Some), "slot {slot}");
         }
     }
 }
