@@ -10,6 +10,7 @@ setting and takes the threads it likes.
 import contextlib
 import itertools
 import os
+import re
 import shutil
 import signal
 import socket
@@ -48,6 +49,8 @@ class Servers:
         self.generator_flags = []
         # What the load generator is started by, if not by itself.
         self.generator_prefix = []
+        # Whether all work for the load so far is done.
+        self.is_settled = lambda: True
 
     def __enter__(self):
         return self
@@ -80,6 +83,11 @@ class Servers:
                 raise RuntimeError(f"not within {seconds} s: {what}")
             time.sleep(0.05)
 
+    def settle(self):
+        """Waits for work that is left when all requests are answered: it belongs to this turn,
+        and would take from the next contestant's."""
+        self.wait_for("the work of a turn is done", self.is_settled, 120)
+
     def check_running(self):
         for number, process in enumerate(self.processes):
             if process.poll() is not None:
@@ -89,7 +97,7 @@ class Servers:
                                    f"is its port in use?\n{last}")
 
     def cpu_seconds(self):
-        """Processor time of each process since its start."""
+        """Processor time of each process since its start, with its children that have ended."""
         return [cpu_seconds(process.pid) for process in self.processes]
 
     def disk_bytes(self):
@@ -125,7 +133,7 @@ def end_orderly():
 def cpu_seconds(pid):
     with open(f"/proc/{pid}/stat") as stat:
         fields = stat.read().rsplit(")", 1)[1].split()
-    return (int(fields[11]) + int(fields[12])) / TICKS
+    return sum(map(int, fields[11:15])) / TICKS
 
 
 def disk_bytes(pid):
@@ -184,7 +192,16 @@ def redis(replicas=0, settings=("--appendonly", "no")):
             servers.wait_for("the replica follows", lambda: "master_link_status:up" in ask(
                 host, REDIS_PORT, "INFO replication"))
         servers.addresses = [f"{primary}:{REDIS_PORT}"]
+        servers.is_settled = lambda: have_caught_up(hosts)
         yield servers
+
+
+def have_caught_up(hosts):
+    """Whether these redis-servers have all applied the same, and none rewrites its log."""
+    told = [ask(host, REDIS_PORT, "INFO replication") for host in hosts]
+    offsets = {tuple(re.findall(r"master_repl_offset:\d+", text)) for text in told}
+    return len(offsets) == 1 and all(
+        "aof_rewrite_in_progress:0" in ask(host, REDIS_PORT, "INFO persistence") for host in hosts)
 
 
 @contextlib.contextmanager

@@ -15,6 +15,9 @@ import types
 from contestants import ROOT
 
 WARM_UP_SECONDS = 1
+# A new log is still being laid out, and never shortened. So long it is written as fast as it can be
+# before the turns.
+AGEING_SECONDS = 3
 # Keys that are written to a full cache, for each that it has room for.
 KEYS_PER_ROOM = 10
 
@@ -71,6 +74,7 @@ def measure_filled(servers, options, *flags, warm_up_seconds=WARM_UP_SECONDS):
     ticks_before = machine_ticks()
     generate(servers, options, *flags, "--duration", f"{options.seconds}s",
              "--warmup", f"{warm_up_seconds}s", "--json", report_file)
+    servers.settle()
     cpu = [after - before for before, after in zip(before, servers.cpu_seconds())]
     stolen, ticks = (after - before for before, after in zip(ticks_before, machine_ticks()))
     servers.check_running()
@@ -112,6 +116,9 @@ def figures(report, cpu, disk_bytes):
         "disk_bytes": disk_bytes / operations,
         "loadgen_cpu_us": report["generator"]["cpu_ns_per_operation"] / 1000,
         "late_share": report["generator"]["late_share"],
+        "loadgen_is_bottleneck": report["generator"]["is_bottleneck"],
+        "connections": report["generator"]["connections"],
+        "hit_ratio": report["hit_ratio"],
     }
 
 
@@ -127,7 +134,11 @@ def alternate(label, names, starts, options, *flags):
             servers = {name: running.enter_context(starts[name]()) for name in starting}
             for name in starting:
                 fill(servers[name], options)
+                if "fsync" in label:
+                    generate(servers[name], options, "--reads", "0", "--pipeline", "64",
+                             "--duration", f"{AGEING_SECONDS}s")
                 generate(servers[name], options, *flags, "--duration", f"{WARM_UP_SECONDS}s")
+                servers[name].settle()
             for turn in range(1, options.turns + 1):
                 for name in names if (round_number + turn) % 2 == 0 else names[::-1]:
                     seed = str(round_number * options.turns + turn)
@@ -141,7 +152,8 @@ def alternate(label, names, starts, options, *flags):
 def tell(label, result):
     print(f"{label}: {result['throughput']:,.0f}/s p99 {result['p99_us']:.0f} us, servers "
           f"{result['server_cpu_us']:.2f} us/op, loadgen {result['loadgen_cpu_us']:.2f} us/op, "
-          f"stolen {result['stolen_share']:.0%}, errors {result['errors']}",
+          f"stolen {result['stolen_share']:.0%}, errors {result['errors']}, "
+          f"{result['connections']} connections",
           file=sys.stderr, flush=True)
 
 
