@@ -4,7 +4,7 @@
 //! that write are noted, for the shard to carry out. A script that fails is taken back: the copy is
 //! made anew, with what the scripts before it did.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use proto::notes::Call;
 use proto::resp::request::{Parsed, RequestParser};
@@ -121,32 +121,48 @@ impl<'f> Stage<'f> {
         (self.effects, self.outcomes, self.store.renewed(settings(context)))
     }
 
-    /// A date may have passed when the shard comes to it. A write behind it then makes the key
-    /// anew, which would stay for ever. So such a key is given its date once more at the end.
+    /// A date may have passed when the shard comes to it, and a write behind it would find its key
+    /// gone. So such a key is given a span instead, which is not over within the transaction, and
+    /// its date at the end.
     fn repeat_dates(&mut self) {
-        let (mut dates, mut endangered) = (BTreeMap::new(), BTreeSet::new());
-        let (mut encoded, mut repeated) = (&self.effects[..], Vec::new());
-        while let Ok((Command { key, operation }, length)) = Command::decode(encoded) {
-            encoded = &encoded[length..];
-            let date = match operation {
-                Operation::TakeOver { from, .. } => dates.get(from).copied(),
-                _ => date_of(&operation),
-            };
-            match date {
-                Some(date) => _ = dates.insert(key, date),
-                None => endangered.extend(dates.get(key).map(|&date| (key, date))),
+        let noted = std::mem::take(&mut self.effects);
+        let (mut dated, mut endangered, mut dates) =
+            (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        for Command { key, operation } in commands(&noted) {
+            if let Operation::TakeOver { from, .. } = operation
+                && dated.contains(from)
+            {
+                dated.insert(key);
+                endangered.insert(from);
+            }
+            endangered.extend(dated.get(key).copied());
+            if let Some(date) = date_of(&operation) {
+                dated.insert(key);
+                dates.insert(date);
             }
         }
-        for (key, date) in endangered {
+        let stamp = self.store.stamp();
+        for mut command in commands(&noted) {
+            if let Operation::Set { expiry, .. } | Operation::Expire { expiry, .. } =
+                &mut command.operation
+                && let Expiry::At(date) = *expiry
+                && date > stamp
+                && endangered.contains(command.key)
+            {
+                *expiry = Expiry::In(Millis(date.0 - stamp.0));
+            }
+            command.encode(&mut self.effects);
+        }
+        for key in endangered {
             let command = Command { key, operation: Operation::Inspect { peek: true } };
-            let found = self.store.read(&command, self.store.stamp());
-            if matches!(found, ReadOutcome::Done(found) if found.expires_at == Some(date)) {
+            if let ReadOutcome::Done(found) = self.store.read(&command, stamp)
+                && let Some(date) = found.expires_at.filter(|date| dates.contains(date))
+            {
                 let (expiry, condition) = (Expiry::At(date), ExpireCondition::Always);
                 let operation = Operation::Expire { expiry, condition, return_value: false };
-                Command { key, operation }.encode(&mut repeated);
+                Command { key, operation }.encode(&mut self.effects);
             }
         }
-        self.effects.extend(repeated);
     }
 
     /// Whether another job might leave no room for the dates that are repeated.
@@ -646,6 +662,15 @@ fn removes_too_much(store: &mut Store, key: &[u8], call: CollectionCall<'_>) -> 
 /// gone on and whose limit may be another. It has changed nothing, and is not sent.
 fn may_succeed_on_shard(status: Status) -> bool {
     matches!(status, Status::ConditionFailed | Status::Exists | Status::TooLarge)
+}
+
+/// The commands that are encoded one behind the other.
+fn commands(mut encoded: &[u8]) -> impl Iterator<Item = Command<'_>> {
+    std::iter::from_fn(move || {
+        let (command, length) = Command::decode(encoded).ok()?;
+        encoded = &encoded[length..];
+        Some(command)
+    })
 }
 
 /// The date that an operation lets its key expire at.

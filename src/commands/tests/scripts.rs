@@ -425,6 +425,13 @@ fn a_key_whose_date_passes_on_the_way_to_its_shard_does_not_stay_for_ever() {
         format!("redis.call('SET', 'k', 0, 'PXAT', {date}) return redis.call('INCR', 'k')");
     assert_eq!(eval_slowly(&mut rig, &script, 10), ":1\r\n");
     dialogue(&mut rig, &[("EXISTS k", ":0")]);
+    let date = rig.now.wall.0 + 5;
+    let script = format!(
+        "redis.call('SET', 'k', 5, 'PXAT', {date}) redis.call('INCR', 'k') \
+         return redis.call('PEXPIRE', 'k', 900)"
+    );
+    assert_eq!(eval_slowly(&mut rig, &script, 10), ":1\r\n");
+    dialogue(&mut rig, &[("GET k", "$1 6"), ("PTTL k", ":900")]);
 }
 
 #[test]
