@@ -94,6 +94,8 @@ pub struct Client {
     /// What has waited on the socket since it was last queued.
     backlog: Backlog,
     shedding: Shedding,
+    /// Its right to a larger socket, once it was shed.
+    widened: Option<Rc<()>>,
     /// Requests that are not on the socket any more, if there are any.
     held: Option<Box<HeldInput>>,
     /// Whether the reading task, while it is paused, takes more of them off the socket.
@@ -162,6 +164,7 @@ impl Client {
             standing: Standing::default(),
             backlog: Backlog::default(),
             shedding: Shedding::Even,
+            widened: None,
             held: None,
             is_holding: false,
             resume: Signal::default(),
@@ -482,7 +485,11 @@ impl Client {
         // The other half of its time is for carrying it out.
         let is_late = self.backlog.age(now) > facts.request_deadline.0 / 2;
         let is_shed = self.shedding.refuses(now, facts.shed_after, has_queued);
-        if has_queued && self.shedding == Shedding::Refusing(now) {
+        if is_shed
+            && self.widened.is_none()
+            && let Some(right) = lent.shares.widen()
+        {
+            self.widened = Some(right);
             self.stream.widen(SHED_SOCKET_BYTES);
         }
         let next = match is_shed || is_late {

@@ -15,6 +15,7 @@
 //! for as long as others wait.
 
 use std::collections::VecDeque;
+use std::rc::Rc;
 
 use shards::request::RequestBatch;
 
@@ -33,6 +34,10 @@ const CALLS_PER_TURN: usize = 16;
 const SHARE_BYTES: usize = 16 << 10;
 /// How many bytes a connection may bring to a full core without having queued.
 const SMALL_BYTES: usize = 1 << 10;
+
+/// Connections whose sockets are made larger for being shed. The kernel's memory for all sockets is
+/// limited, and links need some of it.
+const WIDENED_MAX: usize = 128;
 
 /// How a connection stands with the queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -56,6 +61,8 @@ pub struct Shares {
     under_way: usize,
     /// Bytes of them, where each that was answered counted for as much as the others.
     under_way_bytes: usize,
+    /// Each connection whose socket was made larger has a share in it.
+    widened: Rc<()>,
 }
 
 impl Shares {
@@ -75,6 +82,11 @@ impl Shares {
             return SCRATCH_BYTES;
         }
         if has_share { SHARE_BYTES } else { SMALL_BYTES }
+    }
+
+    /// The right to a larger socket for as long as it is kept, unless too many have it.
+    pub fn widen(&self) -> Option<Rc<()>> {
+        (Rc::strong_count(&self.widened) <= WIDENED_MAX).then(|| self.widened.clone())
     }
 
     /// Lets a connection wait for its share, behind the others.
