@@ -54,7 +54,7 @@ impl Endpoint {
         })
     }
 
-    /// Parks a request behind the others, or ahead of those that were only drawn if it `goes_first`.
+    /// Parks a request: last, or if it `goes_first`, ahead of those that were only drawn.
     pub fn park(&mut self, flight: Flight, goes_first: bool, now_ns: u64) {
         if self.parked.is_empty() {
             self.parked_since_ns = now_ns;
