@@ -423,6 +423,21 @@ fn in_a_cluster_every_key_goes_straight_to_its_owner() {
     }
 }
 
+/// What is owed by a silent server in the end is all that was drawn for it.
+#[test]
+fn what_waits_for_a_full_server_takes_no_room_from_the_connections_to_others() {
+    let cluster = Cluster::new(8192, None);
+    cluster.is_second_silent.store(true, Ordering::Relaxed);
+    let report = measure(Options {
+        pipeline: Some(4),
+        requests: None,
+        duration: Some(Duration::from_secs(1)),
+        timeout: Duration::from_secs(2),
+        ..options(&cluster.servers[0], Mode::RespCluster)
+    });
+    assert!((41..=60).contains(&report.failed()), "{:?}", report.errors);
+}
+
 #[test]
 fn a_map_that_is_out_of_date_is_corrected_by_redirects() {
     // Both servers say that the first one leads everything, which half of the time is wrong.

@@ -46,6 +46,9 @@ pub const NO_IMAGE_YET: &str =
 pub const REMOVES_TOO_MUCH: &str = "ERR a script removes up to 131072 members of a range at once";
 /// The same would do more with a stream than it can.
 pub const STREAM_ON_COPY: &str = "ERR scripts can add entries to streams, and nothing else";
+/// So would a transaction that runs as a script does.
+pub const STREAM_IN_TRANSACTION: &str = "EXECABORT beside scripts, and commands on several keys, a \
+     transaction can add entries to streams, and do nothing else with them";
 /// A write of which only parts were carried out.
 pub const PARTLY_DONE: &str = "UNKNOWN only a part of the command was carried out";
 

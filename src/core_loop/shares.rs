@@ -146,6 +146,15 @@ mod tests {
     }
 
     #[test]
+    fn so_many_sockets_are_made_larger_and_no_more_until_one_is_closed() {
+        let shares = Shares::default();
+        let mut rights: Vec<_> = (0..2 * WIDENED_MAX).filter_map(|_| shares.widen()).collect();
+        assert_eq!(rights.len(), WIDENED_MAX);
+        rights.pop();
+        assert!(shares.widen().is_some());
+    }
+
+    #[test]
     fn a_core_is_full_with_many_requests_or_with_many_bytes_until_they_are_answered() {
         let none = RequestBatch::default();
         for (value, fill) in [(&b"v"[..], UNDER_WAY_MAX), (&[b'v'; 20_000], 420)] {

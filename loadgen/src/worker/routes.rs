@@ -275,6 +275,19 @@ mod tests {
     }
 
     #[test]
+    fn what_was_drawn_ahead_goes_last_and_its_wait_counts_once_its_server_has_stood_still() {
+        let mut endpoint =
+            Endpoint::new("127.0.0.1:1".parse().expect("an address")).expect("known");
+        for (key, is_ahead) in [(3, true), (4, true), (1, false), (2, false)] {
+            let flight = Flight::new(0, key, crate::connection::Purpose::Map);
+            endpoint.park(Flight { is_ahead, ..flight }, !is_ahead, 0);
+        }
+        let taken = [1, 2, 3, 3 + UNAVAILABLE_NS_MIN]
+            .map(|now_ns| endpoint.unpark(now_ns).map(|flight| (flight.key, flight.is_ahead)));
+        assert_eq!(taken, [(1, false), (2, false), (3, true), (4, false)].map(Some));
+    }
+
+    #[test]
     fn each_slot_is_read_from_those_who_hold_it_by_the_latest_map() {
         let first = map(b"*1\r\n*3\r\n:0\r\n:16383\r\n*2\r\n$9\r\n127.0.0.1\r\n:1\r\n");
         let second = map(

@@ -3,6 +3,9 @@
 //! The copy is a store like that of the shard, so that a command comes to the same on both. Those
 //! that write are noted, for the shard to carry out. A script that fails is taken back: the copy is
 //! made anew, with what the scripts before it did.
+//!
+//! The shard's clock has gone on when it carries them out. So what depends on the time is decided
+//! here, and noted in a form that comes to the same there.
 
 use std::collections::BTreeSet;
 
@@ -35,9 +38,6 @@ const NAME_BYTES: usize = 64;
 /// Members of a range that one command removes, at most. No script has time for more, and it could
 /// not be ended meanwhile.
 const REMOVED_MAX: u64 = 1 << 17;
-
-const STREAM_IN_TRANSACTION: &str = "EXECABORT beside scripts, and commands on several keys, a \
-     transaction can add entries to streams, and do nothing else with them";
 
 /// A key and what it holds.
 #[derive(Debug)]
@@ -445,7 +445,7 @@ impl<'f> Stage<'f> {
             }
             let reply = self.call(request, context);
             if reply == error_reply(errors::STREAM_ON_COPY) {
-                return Err(Failure::Error(STREAM_IN_TRANSACTION.to_owned()));
+                return Err(Failure::Error(errors::STREAM_IN_TRANSACTION.to_owned()));
             }
             replies.extend(reply);
             // What is a script by itself was not carried out, and waits.
