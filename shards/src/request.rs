@@ -182,6 +182,11 @@ impl RequestBatch {
     /// must be given to [`take_buffer`](Self::take_buffer) before anybody reads the batch.
     pub fn end_loan(&mut self) -> bool {
         self.lent = 0..0;
+        self.has_left_value()
+    }
+
+    /// Whether a value lies in a buffer that was lent and not taken over yet.
+    pub fn has_left_value(&self) -> bool {
         self.left.is_some()
     }
 

@@ -724,6 +724,10 @@ impl Consumer for Parser<'_, '_> {
         used
     }
 
+    fn needs_buffer(&self) -> bool {
+        self.context.requests.has_left_value()
+    }
+
     fn take_buffer(&mut self, buffer: Vec<u8>) -> Option<Vec<u8>> {
         self.context.requests.take_buffer(buffer)
     }

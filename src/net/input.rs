@@ -96,10 +96,15 @@ pub trait Consumer {
     /// Returns how many of `bytes`, from the front, it has used up.
     fn consume(&mut self, bytes: &[u8]) -> usize;
 
-    /// The same for bytes in a buffer of their own. If it has used up any, it is offered the buffer
-    /// then.
+    /// The same for bytes in a buffer of their own. If it has used up any and
+    /// [needs](Self::needs_buffer) the buffer, it is given that then.
     fn consume_long(&mut self, bytes: &[u8]) -> usize {
         self.consume(bytes)
+    }
+
+    /// Whether it is going to take that buffer over.
+    fn needs_buffer(&self) -> bool {
+        false
     }
 
     /// Takes the buffer over that [`consume_long`](Self::consume_long) has used bytes of, or
@@ -118,8 +123,11 @@ impl<F: FnMut(&[u8]) -> usize> Consumer for F {
 /// Bytes received that did not make up a whole message yet.
 #[derive(Debug, Default)]
 pub struct Input {
-    /// They stand behind [`ROOM_BEFORE_BYTES`] of room, or there are none and no buffer.
+    /// They stand behind [`ROOM_BEFORE_BYTES`] of room and what is `used`, or there are none and no
+    /// buffer.
     kept: Vec<u8>,
+    /// Bytes that are used up and were not dropped, since more than these would have had to move.
+    used: usize,
 }
 
 /// What one receive came to.
@@ -190,7 +198,7 @@ impl Input {
     }
 
     fn bytes(&self) -> &[u8] {
-        self.kept.get(ROOM_BEFORE_BYTES..).unwrap_or_default()
+        self.kept.get(ROOM_BEFORE_BYTES + self.used..).unwrap_or_default()
     }
 
     fn receive_in_place(
@@ -199,6 +207,8 @@ impl Input {
         spare: &mut Spare,
         consumer: impl Consumer,
     ) -> io::Result<Received> {
+        // A long value stays in its buffer only if that holds little else.
+        self.kept.drain(ROOM_BEFORE_BYTES..ROOM_BEFORE_BYTES + std::mem::take(&mut self.used));
         self.move_to_spare(self.kept.len() + ROOM_BYTES_MIN, spare);
         self.make_room();
         // No more than others receive at once: what follows the message is copied when it ends.
@@ -236,8 +246,14 @@ impl Input {
         if used == 0 {
             return;
         }
+        let left = bytes.len() - used;
+        self.used += used;
+        // A deep pipeline is used up bit by bit, as its replies come.
+        if self.used < left && !consumer.needs_buffer() {
+            return;
+        }
         let mut buffer = std::mem::take(&mut self.kept);
-        let end = ROOM_BEFORE_BYTES + used;
+        let end = ROOM_BEFORE_BYTES + self.used;
         self.keep(&buffer[end..], spare);
         buffer.truncate(end);
         match consumer.take_buffer(buffer) {
@@ -251,6 +267,7 @@ impl Input {
     fn keep(&mut self, rest: &[u8], spare: &mut Spare) {
         let length = ROOM_BEFORE_BYTES + rest.len();
         self.kept.clear();
+        self.used = 0;
         if rest.is_empty() || self.kept.capacity() > length + SLACK_BYTES_MAX {
             self.kept = Vec::new();
         }
@@ -370,6 +387,44 @@ mod tests {
         assert_ne!(scratch.spare.buffer.as_ptr(), spare, "an idle core keeps little");
     }
 
+    #[test]
+    fn a_pipeline_that_is_used_up_bit_by_bit_is_not_copied_each_time() {
+        let sent: Vec<u8> = (0..200_000_u32).map(|number| (number % 251) as u8).collect();
+        let pieces = Pieces(RefCell::new(sent.clone()), 150_000);
+        let (mut input, mut scratch) = (Input::default(), Scratch::default());
+        let (mut used, mut copied_bytes) = (Vec::new(), 0);
+        let mut take = |bytes: &[u8]| {
+            used.extend_from_slice(&bytes[..100]);
+            100
+        };
+        input.receive(&pieces, &mut scratch, &mut take).expect("no error");
+        for round in 1..2_000 {
+            let next = input.bytes()[100..].as_ptr();
+            if round == 500 {
+                input.receive(&pieces, &mut scratch, &mut take).expect("no error");
+                continue;
+            }
+            input.consume_again(&mut scratch, &mut take);
+            copied_bytes += if input.bytes().as_ptr() == next { 0 } else { input.bytes().len() };
+        }
+        assert!(used == sent && input.is_empty());
+        assert!(copied_bytes <= sent.len(), "{copied_bytes}");
+    }
+
+    #[test]
+    fn who_needs_a_buffer_gets_it_however_much_follows_what_he_has_used() {
+        let message = |length: u32| [&length.to_le_bytes()[..], &vec![7; length as usize]].concat();
+        let sent = [message(20_000), message(100_000)].concat();
+        let (mut input, mut scratch) = (Input::default(), Scratch::default());
+        let mut collector = Collector::default();
+        for piece in [&sent[..17_000], &sent[17_000..80_000]] {
+            let pieces = Pieces(RefCell::new(piece.to_vec()), usize::MAX);
+            input.receive(&pieces, &mut scratch, &mut collector).expect("no error");
+        }
+        assert_eq!((collector.messages.len(), collector.buffers.len()), (1, 1));
+        assert!(input.bytes() == &sent[20_004..80_000]);
+    }
+
     /// Takes the buffers of all long messages over.
     #[derive(Default)]
     struct Collector {
@@ -380,6 +435,10 @@ mod tests {
     impl Consumer for &mut Collector {
         fn consume(&mut self, bytes: &[u8]) -> usize {
             parse(bytes, &mut self.messages)
+        }
+
+        fn needs_buffer(&self) -> bool {
+            true
         }
 
         fn take_buffer(&mut self, buffer: Vec<u8>) -> Option<Vec<u8>> {
@@ -439,6 +498,10 @@ mod tests {
             let used = self.consume(bytes);
             self.batch.end_loan();
             used
+        }
+
+        fn needs_buffer(&self) -> bool {
+            self.batch.has_left_value()
         }
 
         fn take_buffer(&mut self, buffer: Vec<u8>) -> Option<Vec<u8>> {
