@@ -17,6 +17,7 @@
 //!   reads of many keys are refused, and long answers about collections before that. If that is not
 //!   enough, the queue is *overflowed*, forgets everything, and the connection has to be closed.
 
+mod chains;
 mod core_reads;
 mod long_reads;
 mod order;
@@ -37,9 +38,10 @@ use shards::strings::Question;
 use crate::commands::binary::BinaryReply;
 use crate::commands::render::RespReply;
 use crate::session::context::BufferPool;
+use chains::Chains;
 pub use core_reads::CoreReads;
 use core_reads::Share;
-use long_reads::{Chains, LongRead, PartialRead};
+use long_reads::{LongReads, PartialRead};
 #[cfg(test)]
 pub use order::CHAINED_READS_MAX;
 use order::Order;
@@ -331,7 +333,7 @@ pub struct ReplyQueue {
     order: Order,
     chains: Chains,
     /// Reads whose values come in several parts, or may.
-    long_reads: Vec<LongRead>,
+    long_reads: LongReads,
     /// Bytes that they have gathered.
     gathered: usize,
     /// Its part in what the connections of this core read together.
@@ -376,7 +378,7 @@ impl ReplyQueue {
                 let key = command.key;
                 let operation =
                     Operation::GetStart { halvings: self.halvings(self.slots.len()), peek };
-                (key, Some(self.note_partial_read(sequence, shard, key, peek)), operation)
+                (key, Some(self.note_partial_read(peek)), operation)
             }
             operation => (held, None, operation),
         };
@@ -823,7 +825,7 @@ impl ReplyQueue {
             self.parts.clear();
             self.stash.forget();
             self.held.forget();
-            self.long_reads.clear();
+            self.long_reads = LongReads::default();
             self.gathered = 0;
         }
     }
@@ -957,7 +959,8 @@ impl ReplyQueue {
             + self.stash.bytes.capacity()
             + self.held.bytes.capacity()
             + self.output.capacity()
-            + self.long_reads.capacity() * size_of::<LongRead>()
+            + self.chains.capacity_bytes()
+            + self.long_reads.capacity_bytes()
     }
 
     /// Gives memory back that an idle connection does not need.
@@ -965,12 +968,13 @@ impl ReplyQueue {
         if self.slots.is_empty() {
             self.slots = VecDeque::new();
             self.parts = VecDeque::new();
+            self.chains = Chains::default();
             self.stash.forget();
             self.held.forget();
             self.output.trim();
         }
         if self.long_reads.is_empty() {
-            self.long_reads = Vec::new();
+            self.long_reads = LongReads::default();
         }
     }
 }

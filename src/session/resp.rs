@@ -3,13 +3,13 @@
 use proto::limits::KEY_BYTES_MAX;
 use proto::resp::Version;
 use proto::resp::encode;
-use proto::resp::request::{Parsed, RequestParser, TooLarge};
+use proto::resp::request::{Parsed, RequestParser, TooLarge, pass_over};
 use shards::reply::Status;
 
 use crate::commands::authentication::{
     UNKNOWN_ARGUMENT_BYTES_MAX, UNKNOWN_OWED_BYTES_MAX, UNKNOWN_REQUEST_BYTES_MAX,
 };
-use crate::commands::table::{self, CommandSpec, READ, WRITE};
+use crate::commands::table::{self, READ, WRITE};
 use crate::commands::{self, Executed, Execution, errors, transactions};
 use crate::session::context::SessionContext;
 use crate::session::{BATCH_BYTES_MAX, Connection, Received};
@@ -83,10 +83,9 @@ impl RespState {
     /// Whether the request that was parsed last is about keys, and changes nothing else. Those are
     /// refused without a look at their arguments: what a refusal takes, answers lack.
     fn may_refuse_unseen(&self, input: &[u8]) -> bool {
-        let is_about_keys = |spec: &CommandSpec| spec.flags.has(READ) || spec.flags.has(WRITE);
         self.settings.next_command == NextCommand::Run
             && self.settings.reply_mode == ReplyMode::On
-            && table::find(self.parser.arguments(input).at(0)).is_some_and(is_about_keys)
+            && is_about_keys(self.parser.arguments(input).at(0))
     }
 
     /// Takes whole requests from the front of `input`, as many as the limits allow.
@@ -114,8 +113,11 @@ impl RespState {
                 if let Ok(Parsed::Request { consumed: length }) = parsed
                     && self.may_refuse_unseen(rest)
                 {
-                    (commands, refusals, consumed) =
-                        (commands + 1, refusals + 1, consumed + length);
+                    let behind = rest.get(length..).unwrap_or_default();
+                    let (more, bytes) = pass_over(behind, argument_bytes_max, is_about_keys);
+                    commands += 1 + more as u64;
+                    refusals += 1 + more;
+                    consumed += length + bytes;
                     continue;
                 }
                 answer_refusals(connection, std::mem::take(&mut refusals), context);
@@ -196,6 +198,11 @@ impl RespState {
     }
 }
 
+#[inline]
+fn is_about_keys(name: &[u8]) -> bool {
+    table::find(name).is_some_and(|spec| spec.flags.has(READ) || spec.flags.has(WRITE))
+}
+
 fn answer_too_large(
     connection: &mut Connection,
     reason: TooLarge,
@@ -238,6 +245,7 @@ fn answer_refusals(connection: &mut Connection, count: usize, context: &mut Sess
         let start = out.len();
         encode::error(out, errors::of_status(Status::Overloaded).as_bytes());
         let end = start + count * (out.len() - start);
+        out.reserve(end - out.len());
         while out.len() < end {
             out.extend_from_within(start..out.len().min(start + end - out.len()));
         }

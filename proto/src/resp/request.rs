@@ -10,8 +10,9 @@
 //! [`ProtocolError`] with Redis' wording; after it the input has no meaning and the connection must
 //! be closed.
 //!
-//! The hot path, per argument: `whole`, and `header` and `content` for what that leaves. What must
-//! not be added there: an allocation, a search where a number of up to three digits stands.
+//! The hot path, per argument: `whole_argument`, and `header` and `content` for what that leaves.
+//! What must not be added there: an allocation, a search where a number of up to three digits
+//! stands.
 //!
 //! Stricter than Redis: lines must end in CR LF, and so must bulk strings; only inline commands may
 //! end in a bare LF.
@@ -208,23 +209,16 @@ impl RequestParser {
     /// With anything else the parser stays where it was.
     #[inline]
     fn whole(&mut self, input: &[u8], argument_bytes_max: usize) -> Option<usize> {
-        let &[b'*', count @ b'1'..=b'9', b'\r', b'\n', ref arguments @ ..] = input else {
-            return None;
-        };
+        let (count, mut rest) = few_arguments(input)?;
         if self.is_within_request() {
             return None;
         }
         self.forget_arguments();
-        let mut rest = arguments;
-        for _ in b'0'..count {
-            let line = rest.strip_prefix(b"$")?;
-            let NumberLine::Number { number, bytes } = number_line(line) else { return None };
-            let length =
-                usize::try_from(number).ok().filter(|&length| length <= argument_bytes_max)?;
-            let content = line.get(bytes..)?;
-            rest = content.get(length..)?.strip_prefix(b"\r\n")?;
-            let start = input.len() - content.len();
-            self.spans.push(Span { start: start as u32, length: length as u32 });
+        for _ in 0..count {
+            let content;
+            (content, rest) = whole_argument(rest, argument_bytes_max)?;
+            let start = input.len() - rest.len() - 2 - content.len();
+            self.spans.push(Span { start: start as u32, length: content.len() as u32 });
         }
         Some(input.len() - rest.len()).filter(|&consumed| consumed <= REQUEST_BYTES_MAX)
     }
@@ -433,6 +427,56 @@ impl RequestParser {
             self.spans.push(Span { start: start as u32, length: length as u32 });
         }
     }
+}
+
+/// Passes over requests at the start of `input` for whose first argument `is_meant` holds, and
+/// returns how many they are and their length in bytes. It stops at all that is unusual, sound or
+/// not: a [`RequestParser`] would have found the same requests, in more time.
+#[inline(never)]
+pub fn pass_over(
+    input: &[u8],
+    argument_bytes_max: usize,
+    is_meant: impl Fn(&[u8]) -> bool,
+) -> (usize, usize) {
+    let (mut requests, mut rest) = (0, input);
+    while let Some((name, behind)) = whole_request(rest, argument_bytes_max)
+        && is_meant(name)
+    {
+        (requests, rest) = (requests + 1, behind);
+    }
+    (requests, input.len() - rest.len())
+}
+
+/// The first argument of the request that `input` starts with and what follows the request, if it
+/// has few arguments, and is all there, sound and within the limits.
+#[inline(always)]
+fn whole_request(input: &[u8], argument_bytes_max: usize) -> Option<(&[u8], &[u8])> {
+    let (count, arguments) = few_arguments(input)?;
+    let (name, mut rest) = whole_argument(arguments, argument_bytes_max)?;
+    for _ in 1..count {
+        (_, rest) = whole_argument(rest, argument_bytes_max)?;
+    }
+    (input.len() - rest.len() <= REQUEST_BYTES_MAX).then_some((name, rest))
+}
+
+/// How many arguments the request has that `input` starts with, and what follows that number, if
+/// they are one to nine.
+#[inline(always)]
+fn few_arguments(input: &[u8]) -> Option<(u8, &[u8])> {
+    match *input {
+        [b'*', count @ b'1'..=b'9', b'\r', b'\n', ref rest @ ..] => Some((count - b'0', rest)),
+        _ => None,
+    }
+}
+
+/// The argument that `input` starts with and what follows it, if it is all there and sound.
+#[inline(always)]
+fn whole_argument(input: &[u8], bytes_max: usize) -> Option<(&[u8], &[u8])> {
+    let line = input.strip_prefix(b"$")?;
+    let NumberLine::Number { number, bytes } = number_line(line) else { return None };
+    let length = usize::try_from(number).ok().filter(|&length| length <= bytes_max)?;
+    let (content, rest) = line.get(bytes..)?.split_at_checked(length)?;
+    Some((content, rest.strip_prefix(b"\r\n")?))
 }
 
 /// Appends the first word of `text`, unquoted, to `out`, and returns what follows it.
@@ -822,6 +866,24 @@ mod tests {
             let split = random.below(length + 1);
             assert_eq!(run(&stream, [split]), expected, "{stream:?} split at {split}");
             assert_eq!(run(&stream, 0..stream.len()), expected, "{stream:?} by bytes");
+        }
+    }
+
+    #[test]
+    fn what_is_passed_over_are_the_requests_that_a_parser_finds() {
+        let (get, set) = (request(&[b"GET", b"key"]), request(&[b"SET", b"k", &[b'v'; LIMIT]]));
+        let sound = [&get[..], &set, &get, &request(&[b"MULTI"]), &set].concat();
+        let is_meant = |name: &[u8]| name != b"MULTI";
+        assert_eq!(pass_over(&sound, LIMIT, is_meant), (3, 2 * get.len() + set.len()));
+        assert_eq!(pass_over(&sound, LIMIT - 1, is_meant), (1, get.len()));
+        let mut random = crate::seeded::Seeded::new("request parser, passing over");
+        for _ in 0..5_000 {
+            let mut stream = sound.clone();
+            random.mutate(&mut stream);
+            let (count, length) = pass_over(&stream, LIMIT, is_meant);
+            let Outcome { requests, too_large, error, left } = run(&stream[..length], 0..length);
+            assert_eq!((requests.len(), too_large.len(), error, left), (count, 0, None, 0));
+            assert!(requests.iter().all(|arguments| is_meant(&arguments[0])), "{stream:?}");
         }
     }
 

@@ -13,8 +13,7 @@
 //! is sent, whoever still reads that key in parts asks for the value whole: the engine keeps the
 //! two in order, and what is overwritten then is on its way already. If the first part turns out to
 //! have been everything, it is the answer: it was read before the connection's later reads, and the
-//! whole behind them. To find such reads without looking at all slots, those with the same hash of
-//! the key are chained, from the newest backwards.
+//! whole behind them. Such reads are found by their `chains`.
 //!
 //! What it does not promise: a read that starts over, or takes the whole, sees what others wrote
 //! meanwhile, also where a later read of the same pipeline saw less.
@@ -26,6 +25,9 @@
 //! - A long read is forgotten when the engine has answered all it asked for, which may be after its
 //!   own reply.
 
+use std::ops::{ControlFlow, Index, IndexMut};
+
+use ahash::HashMap;
 use proto::limits::OUTPUT_HIGH_WATER_BYTES;
 use shards::command::{Command, HALVINGS_MAX, Operation, part_len_max};
 use shards::ids::{ShardId, Version};
@@ -33,7 +35,7 @@ use shards::reply::{Reply, Status, Token};
 use shards::request::{ReadFrom, RequestBatch};
 
 use super::core_reads::Place;
-use super::{Aggregate, ReplyQueue};
+use super::{Aggregate, ReplyQueue, Slot};
 use crate::session::context::BufferPool;
 
 /// Parts of a value that are asked for at the same time: one is on its way while the other is dealt
@@ -43,19 +45,6 @@ const PARTS_UNDER_WAY_MAX: usize = 2;
 const RESTARTS_MAX: u32 = 3;
 /// Reads of which one connection gets values of up to a megabyte whole, at the same time.
 const WHOLE_READS: usize = 8;
-/// Chains of reads in parts. Each write passes by one, which has eight reads in the longest
-/// pipeline with as many reads as writes.
-const CHAINS: usize = 64;
-
-/// The newest read of each chain.
-#[derive(Debug)]
-pub(super) struct Chains([u32; CHAINS]);
-
-impl Default for Chains {
-    fn default() -> Self {
-        Chains([0; CHAINS])
-    }
-}
 
 /// What a slot knows of a read that asked for the first part of a value.
 #[derive(Clone, Copy, Debug)]
@@ -63,7 +52,9 @@ pub(super) struct PartialRead {
     read_from: ReadFrom,
     peek: bool,
     /// The slot of the read before it in its chain, if it is smaller and still there.
-    earlier: u32,
+    pub earlier: u32,
+    /// Whether a write has followed it. Then one has followed all earlier reads of its key.
+    is_protected: bool,
 }
 
 /// What was asked for.
@@ -185,6 +176,64 @@ impl LongRead {
     }
 }
 
+/// The long reads of a connection. Where a pipeline reads and writes a few keys, all of its reads
+/// are among them, so none is searched for.
+#[derive(Debug, Default)]
+pub(super) struct LongReads {
+    reads: Vec<LongRead>,
+    /// The index of each by its sequence number.
+    indexes: HashMap<u32, usize>,
+}
+
+impl LongReads {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.reads.is_empty()
+    }
+
+    fn find(&self, sequence: u32) -> Option<usize> {
+        self.indexes.get(&sequence).copied()
+    }
+
+    fn push(&mut self, read: LongRead) {
+        self.indexes.insert(read.sequence, self.reads.len());
+        self.reads.push(read);
+    }
+
+    /// The last one takes its index.
+    fn swap_remove(&mut self, index: usize) {
+        self.indexes.remove(&self.reads.swap_remove(index).sequence);
+        if let Some(moved) = self.reads.get(index) {
+            self.indexes.insert(moved.sequence, index);
+        }
+    }
+
+    fn held_bytes(&self) -> usize {
+        self.reads.iter().map(LongRead::held_bytes).sum()
+    }
+
+    /// Memory held, about.
+    #[cfg(test)]
+    pub fn capacity_bytes(&self) -> usize {
+        self.reads.capacity() * size_of::<LongRead>()
+            + self.indexes.capacity() * size_of::<(u32, usize)>()
+    }
+}
+
+impl Index<usize> for LongReads {
+    type Output = LongRead;
+
+    fn index(&self, index: usize) -> &LongRead {
+        &self.reads[index]
+    }
+}
+
+impl IndexMut<usize> for LongReads {
+    fn index_mut(&mut self, index: usize) -> &mut LongRead {
+        &mut self.reads[index]
+    }
+}
+
 /// How much less than a megabyte of its value a read may get at once that has so many requests in
 /// front of it, of which the first `whole_reads` may get all of it. What they get so comes to
 /// little more, however many they are: 36 MiB for the eight of a connection.
@@ -194,27 +243,12 @@ pub(super) fn halvings(in_front: usize, whole_reads: usize) -> u8 {
     doublings.min(u32::from(HALVINGS_MAX)) as u8
 }
 
-/// The chain of reads of `key`. It needs to be spread, not good.
-#[inline]
-fn chain_of(key: &[u8], shard: ShardId) -> usize {
-    let tail = key.last_chunk::<4>().map_or(key.len() as u32, |tail| u32::from_le_bytes(*tail));
-    let mixed = (tail ^ u32::from(shard.0)).wrapping_mul(0x9e37_79b1);
-    (mixed >> (u32::BITS - CHAINS.ilog2())) as usize
-}
-
 impl ReplyQueue {
-    /// What the slot `sequence` has to know of a read that asks for the first part.
+    /// What the next slot has to know of a read that asks for the first part.
     #[inline]
-    pub(super) fn note_partial_read(
-        &mut self,
-        sequence: u32,
-        shard: ShardId,
-        key: &[u8],
-        peek: bool,
-    ) -> PartialRead {
-        let chain = &mut self.chains.0[chain_of(key, shard)];
-        let earlier = std::mem::replace(chain, sequence);
-        PartialRead { read_from: self.read_from, peek, earlier }
+    pub(super) fn note_partial_read(&mut self, peek: bool) -> PartialRead {
+        self.chains.note_read();
+        PartialRead { read_from: self.read_from, peek, earlier: 0, is_protected: false }
     }
 
     /// Sees to it that reads of `key`, or of every key if it is empty, do not see a write that is
@@ -228,48 +262,52 @@ impl ReplyQueue {
         if key.is_empty() {
             // The whole shard, or the one key without bytes, which is as rare.
             for offset in 0..self.slots.len() {
-                self.protect_read(offset, shard, None, requests);
+                let _ = self.protect_read(offset, shard, None, requests);
             }
             return;
         }
-        let mut offset = self.chains.0[chain_of(key, shard)].wrapping_sub(self.head) as usize;
-        while let Some(slot) = self.slots.get(offset) {
-            let Some(partial) = slot.partial else { return };
-            self.protect_read(offset, shard, Some(key), requests);
-            // A number that was used long ago may stand for another slot now.
-            let earlier = partial.earlier.wrapping_sub(self.head) as usize;
-            if earlier >= offset {
-                return;
-            }
-            offset = earlier;
+        let mut next = self.newest_read(key);
+        while let Some(offset) = next
+            && self.protect_read(offset, shard, Some(key), requests).is_continue()
+        {
+            next = self.earlier_read(offset);
         }
     }
 
+    /// Breaks at a read of `key` that an earlier write has seen to.
     fn protect_read(
         &mut self,
         offset: usize,
         shard: ShardId,
         key: Option<&[u8]>,
         requests: &mut RequestBatch,
-    ) {
-        let Some(slot) = self.slots.get_mut(offset) else { return };
-        let is_met = slot.partial.is_some()
-            && slot.waiting > 0
-            && slot.shard == shard
-            && key.is_none_or(|key| self.held.get(slot.held) == key);
-        if !is_met {
-            return;
+    ) -> ControlFlow<()> {
+        let is_met = |slot: &&mut Slot| {
+            slot.shard == shard && key.is_none_or(|key| self.held.get(slot.held) == key)
+        };
+        let Some(Slot { partial: Some(partial), waiting, aggregate, .. }) =
+            self.slots.get_mut(offset).filter(is_met)
+        else {
+            return ControlFlow::Continue(());
+        };
+        if std::mem::replace(&mut partial.is_protected, true) {
+            return ControlFlow::Break(());
+        }
+        if *waiting == 0 {
+            return ControlFlow::Continue(());
         }
         let sequence = self.head.wrapping_add(offset as u32);
-        if slot.aggregate == Aggregate::Single {
-            slot.aggregate = Aggregate::InParts;
+        if *aggregate == Aggregate::Single {
+            *aggregate = Aggregate::InParts;
             self.long_reads.push(LongRead::new(sequence, shard));
         }
-        let Some(index) = self.find_long_read(sequence) else { return };
-        if !matches!(self.long_reads[index].progress, Progress::AwaitingWhole | Progress::Done) {
+        if let Some(index) = self.long_reads.find(sequence)
+            && !matches!(self.long_reads[index].progress, Progress::AwaitingWhole | Progress::Done)
+        {
             self.long_reads[index].progress = Progress::AwaitingWhole;
             self.ask(index, Asked::Whole, requests);
         }
+        ControlFlow::Continue(())
     }
 
     /// Takes the first part of a value that has more.
@@ -297,9 +335,10 @@ impl ReplyQueue {
         buffers: &mut BufferPool,
         requests: &mut RequestBatch,
     ) {
-        let Some(index) = self.find_long_read(reply.token.sequence) else { return };
+        let Some(index) = self.long_reads.find(reply.token.sequence) else { return };
         let read = &mut self.long_reads[index];
         let Some(asked) = read.take_asked(reply.token.part) else { return };
+        let held_before = read.held_bytes();
         let (shard, is_early) = (read.shard, asked == Asked::Whole && read.awaits_first());
         let early_whole = read.early_whole.take_if(|_| asked == Asked::First);
         self.settle(shard, false);
@@ -312,10 +351,13 @@ impl ReplyQueue {
         }
         self.read_on(index, requests);
         let read = &self.long_reads[index];
+        self.gathered -= held_before;
         if read.progress == Progress::Done && read.under_way_len() == 0 {
             self.long_reads.swap_remove(index);
+        } else {
+            self.gathered += read.held_bytes();
         }
-        self.gathered = self.long_reads.iter().map(LongRead::held_bytes).sum();
+        debug_assert_eq!(self.gathered, self.long_reads.held_bytes());
     }
 
     /// Takes what has come, and returns whether the read can be answered now.
@@ -448,7 +490,7 @@ impl ReplyQueue {
     /// Goes on with the read at the head of the queue, whose turn may have come just now.
     #[cold]
     fn read_on_at_head(&mut self, requests: &mut RequestBatch) {
-        if let Some(index) = self.find_long_read(self.head) {
+        if let Some(index) = self.long_reads.find(self.head) {
             self.read_on(index, requests);
         }
     }
@@ -464,7 +506,7 @@ impl ReplyQueue {
     /// Refuses the long read that has waited for others of this core, because it took too long.
     pub fn refuse_turn(&mut self, buffers: &mut BufferPool, requests: &mut RequestBatch) {
         self.share.end_turn();
-        let Some(index) = self.find_long_read(self.head) else { return };
+        let Some(index) = self.long_reads.find(self.head) else { return };
         let read = &self.long_reads[index];
         if read.progress != Progress::Gathering || read.place.is_some() {
             return;
@@ -473,7 +515,7 @@ impl ReplyQueue {
         self.conclude_long_read(index, Asked::First, &reply, None, buffers);
         // Without a place nothing is under way.
         self.long_reads.swap_remove(index);
-        self.gathered = self.long_reads.iter().map(LongRead::held_bytes).sum();
+        self.gathered = self.long_reads.held_bytes();
         self.advance(buffers);
         self.go_on_reading(requests);
         self.check_overflow();
@@ -518,9 +560,5 @@ impl ReplyQueue {
         self.send((sequence, number), shard, &command, requests);
         self.read_from = former;
         self.held = held;
-    }
-
-    fn find_long_read(&self, sequence: u32) -> Option<usize> {
-        self.long_reads.iter().position(|read| read.sequence == sequence)
     }
 }

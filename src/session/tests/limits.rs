@@ -169,7 +169,7 @@ fn an_idle_session_holds_no_buffers() {
     assert_eq!(rig.session.connection.replies.capacity_bytes(), 0);
     assert_eq!(rig.command("GET a"), "$1\r\nb\r\n");
     // What a connection costs without its socket.
-    assert!(size_of::<crate::session::Session>() <= 872);
+    assert!(size_of::<crate::session::Session>() <= 704);
 }
 
 #[test]
@@ -251,6 +251,25 @@ fn refusals_stand_where_their_requests_stood_and_leave_transactions_whole() {
     let expected =
         format!("+OK\r\n{}+PONG\r\n{refused}+OK\r\n+QUEUED\r\n*1\r\n:2\r\n", refused.repeat(6));
     assert_eq!(String::from_utf8_lossy(&rig.exchange(b"EXEC\r\n")), expected);
+}
+
+#[test]
+fn a_run_of_late_requests_ends_where_one_is_not_about_keys() {
+    let mut input = Vec::new();
+    for words in ["GET a", "SET a 1", "DEL a", "PING", "GET a", "MULTI", "INCR a"] {
+        let arguments: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();
+        encode::request(&mut input, &arguments);
+    }
+    let refused = "-TRYAGAIN overloaded\r\n";
+    let expected = format!("{}+PONG\r\n{refused}+OK\r\n+QUEUED\r\n", refused.repeat(3));
+    for cut in 0..input.len() {
+        let mut rig = Rig::new(PortKind::AnyCore);
+        rig.session.set_refusing(true);
+        rig.feed(&input[..cut]);
+        rig.feed(&input[cut..]);
+        assert_eq!(String::from_utf8_lossy(&rig.output()), expected, "cut at {cut}");
+        assert_eq!((rig.counters.commands, rig.counters.late), (7, 4));
+    }
 }
 
 #[test]

@@ -9,8 +9,8 @@ use shards::command::{LONG_BYTES_MIN, PART_BYTES_MAX, WHOLE_BYTES_MAX, part_len_
 use shards::ids::Nanos;
 use shards::reply::{Replies, Reply, Status};
 
-use super::Rig;
 use super::long_writes::{pattern, request};
+use super::{Rig, Shuffle};
 use crate::session::{CoreReads, PortKind};
 
 fn rig(seed: u64) -> Rig {
@@ -262,6 +262,34 @@ fn a_short_value_that_is_overwritten_behind_its_read_is_answered_once() {
 }
 
 /// Writes `key` as another connection would.
+#[test]
+fn a_pipeline_on_few_keys_asks_once_more_for_each_read_and_gets_what_was_before_each_write() {
+    for seed in 0..5 {
+        let (mut rig, mut random) = (rig(seed), Shuffle::new(seed));
+        let mut values = [pattern(300_000, 1), b"short".to_vec(), pattern(700_000, 2)];
+        let keys = [b"a", b"b", b"c"];
+        for (key, value) in keys.iter().zip(&values) {
+            rig.request(&[b"SET", *key, value]);
+        }
+        let (mut input, mut expected) = (Vec::new(), Vec::new());
+        for step in 0..300 {
+            let number = random.below(3);
+            if step < 40 || random.below(2) == 0 {
+                input.extend(request(&[b"GET", keys[number]]));
+                expected.extend(bulk(&values[number]));
+            } else {
+                values[number] = step.to_string().into_bytes();
+                input.extend(request(&[b"SET", keys[number], &values[number]]));
+                expected.extend(b"+OK\r\n");
+            }
+        }
+        rig.feed(&input);
+        assert!(rig.requests.requests().len() <= 2 * 300);
+        assert!(rig.exchange(b"") == expected, "seed {seed}");
+        assert_eq!((rig.session.outstanding(), rig.session.unsent_bytes()), (0, 0));
+    }
+}
+
 fn overwrite(rig: &mut Rig, value: &[u8]) {
     let mut other = Rig::new(PortKind::AnyCore);
     other.facts.value_bytes_max = 16 << 20;
