@@ -82,17 +82,26 @@ pub struct FollowerReads {
     /// Questions of this life have greater numbers than the first, up to the latest.
     first_attempt: u64,
     latest_attempt: u64,
+    /// Whose reads were recalled last, unless any read has come since. The writes of a pipeline
+    /// would each look at all that wait.
+    recalled: Option<u32>,
 }
 
 impl FollowerReads {
     /// None yet. Questions are numbered from `first_attempt`, which must differ from life to life.
     pub fn new(first_attempt: u64) -> Self {
         let first_attempt = first_attempt >> 1;
-        FollowerReads { pending: VecDeque::new(), first_attempt, latest_attempt: first_attempt }
+        FollowerReads {
+            pending: VecDeque::new(),
+            first_attempt,
+            latest_attempt: first_attempt,
+            recalled: None,
+        }
     }
 
     /// Adds a read to the next question.
     pub fn push(&mut self, parcel: &Parcel<'_>) {
+        self.recalled = None;
         match self.pending.back_mut() {
             Some(pending) if pending.stage == Stage::Gathering => pending.batch.push(parcel),
             _ => self.add(Stage::Gathering, 0, parcel),
@@ -102,6 +111,7 @@ impl FollowerReads {
     /// Sets a read of `tried` aside whose key is due, until more is applied. To wait for the stamp
     /// would let later reads pass, if the key is written before that.
     pub fn push_due(&mut self, parcel: &Parcel<'_>, tried: &Runnable) {
+        self.recalled = None;
         let stage = Stage::Due(tried.running, tried.applied);
         match self.pending.iter_mut().find(|pending| pending.stage == stage) {
             Some(pending) => pending.batch.push(parcel),
@@ -239,6 +249,9 @@ impl FollowerReads {
     /// Takes out the reads of `connection` of this core: a write follows them.
     pub fn recall(&mut self, connection: u32) -> ReadBatch {
         let mut recalled = ReadBatch::default();
+        if self.recalled.replace(connection) == Some(connection) {
+            return recalled;
+        }
         for pending in &mut self.pending {
             let is_of_connection = |parcel: &Parcel<'_>| match parcel.origin {
                 Origin::Local(token) => token.connection == connection,
@@ -358,5 +371,7 @@ mod tests {
         assert_eq!(recalled, [1, 3, 5].map(|sequence| parcel(sequence).origin));
         assert_eq!(runnable(&mut reads, 1, 0), [parcel(2).origin]);
         assert!(reads.is_empty());
+        reads.push(&parcel(7));
+        assert_eq!(reads.recall(1).len(), 1, "it has come behind the last recall");
     }
 }

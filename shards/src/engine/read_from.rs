@@ -84,13 +84,17 @@ impl Core {
 
     /// Takes the reads back that `connection` has asked replicas of `shard`, and lets the leader
     /// answer them, in front of the write that follows.
+    #[inline]
     pub(super) fn recall(&mut self, shard: ShardId, connection: u32, outputs: &mut Outputs) {
-        if self.config.placement.rank(shard, self.own.node).is_none() {
+        let recalled = if let Some(replica) = self.replica_mut(shard) {
+            if !replica.has_follower_reads() {
+                return;
+            }
+            replica.recall(connection)
+        } else if self.config.placement.rank(shard, self.own.node).is_some() {
+            self.siblings.recall(shard, connection)
+        } else {
             return;
-        }
-        let recalled = match self.replica_mut(shard) {
-            Some(replica) => replica.recall(connection),
-            None => self.siblings.recall(shard, connection),
         };
         self.leave_to_leader(shard, &recalled, outputs);
     }

@@ -119,6 +119,9 @@ impl ReadBatch {
     /// Takes out those for which `is_wanted` holds.
     pub fn take_if(&mut self, is_wanted: impl Fn(&Parcel<'_>) -> bool) -> ReadBatch {
         let mut taken = ReadBatch::default();
+        if !self.iter().any(|parcel| is_wanted(&parcel)) {
+            return taken;
+        }
         for parcel in std::mem::take(self).iter() {
             let batch = if is_wanted(&parcel) { &mut taken } else { &mut *self };
             batch.push(&parcel);

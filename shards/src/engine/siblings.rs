@@ -41,6 +41,9 @@ struct Batch {
     to: Address,
     bytes: Vec<u8>,
     items: Vec<Item>,
+    /// How many of them are open.
+    open: usize,
+    is_sent: bool,
 }
 
 impl Batch {
@@ -49,8 +52,21 @@ impl Batch {
         &self.bytes[start as usize..self.items[ordinal].end as usize]
     }
 
+    /// Closes the open items for which `is_meant` holds, and tells `closed` their ordinals.
+    fn close_if(&mut self, is_meant: impl Fn(&Item) -> bool, mut closed: impl FnMut(&Self, usize)) {
+        for ordinal in 0..self.items.len() {
+            let item = &mut self.items[ordinal];
+            if item.is_open && is_meant(item) {
+                item.is_open = false;
+                self.open -= 1;
+                closed(self, ordinal);
+            }
+        }
+    }
+
+    /// One that was not sent yet may still be added to.
     fn is_over(&self) -> bool {
-        self.items.iter().all(|item| !item.is_open)
+        self.open == 0 && self.is_sent
     }
 }
 
@@ -70,7 +86,10 @@ pub enum Answered {
 pub struct SiblingReads {
     batches: BTreeMap<u64, Batch>,
     /// The batches that this turn is filling.
-    filling: Vec<u64>,
+    filling: BTreeMap<ShardId, u64>,
+    /// Whose reads of which shard were recalled last, unless any read has come since. The writes of
+    /// a pipeline would each look at all that wait.
+    recalled: Option<(ShardId, u32)>,
     next_batch: u64,
     held_bytes: usize,
     held_bytes_max: usize,
@@ -82,7 +101,8 @@ impl SiblingReads {
     pub fn new(held_bytes_max: usize, first_batch: u64) -> Self {
         SiblingReads {
             batches: BTreeMap::new(),
-            filling: Vec::new(),
+            filling: BTreeMap::new(),
+            recalled: None,
             next_batch: first_batch >> 2,
             held_bytes: 0,
             held_bytes_max,
@@ -102,31 +122,34 @@ impl SiblingReads {
             return Err(Status::Overloaded);
         }
         self.held_bytes += parcel.command.len();
-        let is_open = |id: &u64| self.batches.get(id).is_some_and(|batch| batch.shard == shard);
-        let id = match self.filling.iter().copied().find(is_open) {
-            Some(id) => id,
-            None => {
-                let id = self.next_batch | REPLICA_BATCH;
-                self.next_batch += 1;
-                self.filling.push(id);
-                let batch = Batch { shard, to, bytes: Vec::new(), items: Vec::new() };
-                self.batches.insert(id, batch);
-                id
-            }
-        };
+        self.recalled = None;
+        let id = *self.filling.entry(shard).or_insert_with(|| {
+            let id = self.next_batch | REPLICA_BATCH;
+            self.next_batch += 1;
+            let (bytes, items) = Default::default();
+            self.batches.insert(id, Batch { shard, to, bytes, items, open: 0, is_sent: false });
+            id
+        });
         if let Some(batch) = self.batches.get_mut(&id) {
             batch.bytes.extend_from_slice(parcel.command);
             let end = batch.bytes.len() as u32;
             let deadline = parcel.deadline;
             batch.items.push(Item { token, read_from, deadline, is_open: true, end });
+            batch.open += 1;
         }
         Ok(())
     }
 
-    /// Encodes the batches this turn has filled.
+    /// Encodes the batches this turn has filled, but for those that were recalled as a whole.
     pub fn seal(&mut self, outbox: &mut Outbox) {
-        for id in self.filling.drain(..) {
-            let Some(batch) = self.batches.get(&id) else { continue };
+        while let Some((_, id)) = self.filling.pop_first() {
+            let Some(batch) = self.batches.get_mut(&id) else { continue };
+            batch.is_sent = true;
+            if batch.is_over() {
+                self.held_bytes -= batch.bytes.len();
+                self.batches.remove(&id);
+                continue;
+            }
             let Some(frame) = outbox.frame(batch.to, Lane::Turn) else { continue };
             let header = RequestsHeader { shard: batch.shard, batch: id, oldest: id };
             let requests = batch.items.iter().enumerate().map(|(ordinal, item)| {
@@ -147,11 +170,15 @@ impl SiblingReads {
         };
         item.is_open = false;
         let token = item.token;
+        batch.open -= 1;
         let mut returned = ReadBatch::default();
         if status == Status::NotLeader {
             returned.push(&parcel_of(batch, ordinal));
         }
-        self.forget_if_over(id);
+        if batch.is_over() {
+            self.held_bytes -= batch.bytes.len();
+            self.batches.remove(&id);
+        }
         match returned.is_empty() {
             true => Answered::Token(token),
             false => Answered::Returned(returned),
@@ -161,51 +188,37 @@ impl SiblingReads {
     /// Takes back what a connection of this core has asked of `shard`: a write follows it.
     pub fn recall(&mut self, shard: ShardId, connection: u32) -> ReadBatch {
         let mut recalled = ReadBatch::default();
-        let of_shard = self.batches.iter_mut().filter(|(_, batch)| batch.shard == shard);
-        let ids: Vec<u64> = of_shard
-            .map(|(&id, batch)| {
-                for ordinal in 0..batch.items.len() {
-                    let item = &mut batch.items[ordinal];
-                    if item.is_open && item.token.connection == connection {
-                        item.is_open = false;
-                        recalled.push(&parcel_of(batch, ordinal));
-                    }
-                }
-                id
-            })
-            .collect();
-        for id in ids {
-            self.forget_if_over(id);
+        if self.recalled.replace((shard, connection)) == Some((shard, connection)) {
+            return recalled;
+        }
+        for batch in self.batches.values_mut().filter(|batch| batch.shard == shard) {
+            batch.close_if(
+                |item| item.token.connection == connection,
+                |batch, ordinal| recalled.push(&parcel_of(batch, ordinal)),
+            );
+        }
+        if !recalled.is_empty() {
+            self.forget_what_is_over();
         }
         recalled
     }
 
     /// Ends what has waited past its deadline.
     pub fn expire(&mut self, now: Nanos, verdicts: &mut Vec<(Token, Status)>) {
-        let mut over = Vec::new();
-        for (&id, batch) in &mut self.batches {
-            for item in batch.items.iter_mut().filter(|item| item.is_open && item.deadline <= now) {
-                item.is_open = false;
-                verdicts.push((item.token, Status::ReadTimeout));
-            }
-            over.extend(batch.is_over().then_some(id));
+        for batch in self.batches.values_mut() {
+            batch.close_if(
+                |item| item.deadline <= now,
+                |batch, ordinal| verdicts.push((batch.items[ordinal].token, Status::ReadTimeout)),
+            );
         }
-        for id in over {
-            self.forget_if_over(id);
-        }
+        self.forget_what_is_over();
     }
 
-    fn forget_if_over(&mut self, id: u64) {
-        // A batch that was not sent yet goes out as it is; its answers find nobody.
-        if self.filling.contains(&id) {
-            return;
-        }
-        if let Some(batch) = self.batches.get(&id)
-            && batch.is_over()
-        {
-            self.held_bytes -= batch.bytes.len();
-            self.batches.remove(&id);
-        }
+    fn forget_what_is_over(&mut self) {
+        self.batches.retain(|_, batch| {
+            self.held_bytes -= if batch.is_over() { batch.bytes.len() } else { 0 };
+            !batch.is_over()
+        });
     }
 }
 
@@ -217,5 +230,47 @@ fn parcel_of(batch: &Batch, ordinal: usize) -> Parcel<'_> {
         is_read: true,
         command: batch.command(ordinal),
         deadline: item.deadline,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SHARD: ShardId = ShardId(3);
+
+    fn push(reads: &mut SiblingReads, connection: u32) -> Result<(), Status> {
+        let token = Token { connection, ..Token::default() };
+        let (origin, deadline) = (Origin::Local(token), Nanos(10));
+        let parcel = Parcel { origin, ordered: false, is_read: true, command: b"read", deadline };
+        reads.push(SHARD, Address::default(), token, ReadFrom::Stale, &parcel)
+    }
+
+    #[test]
+    fn a_read_that_comes_behind_a_recall_is_recalled_by_the_next() {
+        let mut reads = SiblingReads::new(100, 0);
+        for _ in 0..2 {
+            assert_eq!([1, 2, 1].map(|connection| push(&mut reads, connection)), [Ok(()); 3]);
+            assert!(reads.recall(ShardId(0), 1).is_empty());
+            assert_eq!([1, 1].map(|connection| reads.recall(SHARD, connection).len()), [2, 0]);
+        }
+        assert_eq!(reads.recall(SHARD, 2).len(), 2);
+    }
+
+    #[test]
+    fn a_batch_takes_room_until_its_last_read_has_ended_in_whatever_way() {
+        let mut reads = SiblingReads::new(12, 0);
+        assert_eq!([1, 2, 3].map(|connection| push(&mut reads, connection)), [Ok(()); 3]);
+        reads.filling.clear();
+        reads.batches.values_mut().for_each(|batch| batch.is_sent = true);
+        for is_first in [true, false] {
+            let answered = reads.answer(REPLICA_BATCH, Address::default(), 0, Status::Ok);
+            assert_eq!(matches!(answered, Answered::Token(_)), is_first);
+        }
+        assert_eq!(reads.recall(SHARD, 2).len(), 1);
+        assert_eq!(push(&mut reads, 1), Err(Status::Overloaded));
+        let mut verdicts = Vec::new();
+        reads.expire(Nanos(10), &mut verdicts);
+        assert_eq!((verdicts.len(), reads.held_bytes, reads.batches.len()), (1, 0, 0));
     }
 }

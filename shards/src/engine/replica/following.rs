@@ -76,6 +76,12 @@ impl Replica {
         false
     }
 
+    /// Whether reads wait here for a word of the leader, or for entries.
+    #[inline]
+    pub fn has_follower_reads(&self) -> bool {
+        !self.follower_reads.is_empty()
+    }
+
     /// Takes out the reads of `connection` that wait here: a write follows them.
     pub fn recall(&mut self, connection: u32) -> ReadBatch {
         self.follower_reads.recall(connection)
