@@ -251,10 +251,9 @@ mod tests {
         let mut reads = SiblingReads::new(100, 0);
         for _ in 0..2 {
             assert_eq!([1, 2, 1].map(|connection| push(&mut reads, connection)), [Ok(()); 3]);
-            assert!(reads.recall(ShardId(0), 1).is_empty());
             assert_eq!([1, 1].map(|connection| reads.recall(SHARD, connection).len()), [2, 0]);
         }
-        assert_eq!(reads.recall(SHARD, 2).len(), 2);
+        assert_eq!([ShardId(0), SHARD].map(|shard| reads.recall(shard, 2).len()), [0, 2]);
     }
 
     #[test]
