@@ -374,4 +374,16 @@ mod tests {
         reads.push(&parcel(7));
         assert_eq!(reads.recall(1).len(), 1, "it has come behind the last recall");
     }
+
+    #[test]
+    fn a_read_that_is_set_aside_behind_a_recall_is_recalled_by_the_next() {
+        let mut reads = FollowerReads::new(LIFE);
+        reads.push(&parcel(1));
+        let asked = reads.ask().expect("a question");
+        reads.confirm(asked, point(1, 0));
+        let tried = reads.next_runnable(Index(1), Millis(0)).expect("a batch");
+        assert!(reads.recall(1).is_empty());
+        reads.push_due(&parcel(1), &tried);
+        assert_eq!(reads.recall(1).len(), 1);
+    }
 }
