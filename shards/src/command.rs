@@ -318,6 +318,13 @@ pub enum Operation<'a> {
         /// The commands, encoded one behind the other.
         commands: &'a [u8],
     },
+    /// Run several reads at one time, and without an entry of the log. The key is empty, and the
+    /// reply is like that of a `Transaction`. It waits while any of the keys is due, and later
+    /// reads of the others may overtake it then.
+    ReadTransaction {
+        /// The reads, encoded one behind the other.
+        commands: &'a [u8],
+    },
     /// Change nothing, and come to `ConditionFailed` unless the key is as it was. It stands at the
     /// beginning of transactions, which go no further then.
     Expect {
@@ -369,6 +376,7 @@ const GET_PART: u8 = 4;
 const SCAN: u8 = 5;
 const ASK: u8 = 6;
 const EXAMINE: u8 = 7;
+const READ_TRANSACTION: u8 = 8;
 const SET: u8 = 16;
 const EXTEND: u8 = 17;
 const INCREMENT: u8 = 18;
@@ -415,7 +423,7 @@ pub fn part_len_max(value_len: usize) -> usize {
 
 /// Whether `encoded`, which is an encoded command, only reads.
 pub fn is_encoded_read(encoded: &[u8]) -> bool {
-    matches!(encoded.first(), Some(&(GET | INSPECT | KEY_COUNT | GET_PART | SCAN | ASK | EXAMINE)))
+    matches!(encoded.first(), Some(GET..=READ_TRANSACTION))
 }
 
 /// Whether `encoded`, which is an encoded command, stages a part of a value or publishes its parts.
@@ -427,6 +435,11 @@ pub fn is_encoded_part(encoded: &[u8]) -> bool {
 #[inline]
 pub fn is_encoded_transaction(encoded: &[u8]) -> bool {
     encoded.first() == Some(&TRANSACTION)
+}
+
+/// Whether `encoded`, which is an encoded command, has others within it.
+pub(crate) fn has_encoded_commands(encoded: &[u8]) -> bool {
+    matches!(encoded.first(), Some(&(TRANSACTION | READ_TRANSACTION)))
 }
 
 /// Whether `encoded`, which is an encoded command, changes a list where it first has to look for an
@@ -452,6 +465,7 @@ impl Operation<'_> {
                 | Operation::Examine { .. }
                 | Operation::KeyCount
                 | Operation::Scan { .. }
+                | Operation::ReadTransaction { .. }
         )
     }
 }
@@ -465,7 +479,9 @@ impl<'a> Command<'a> {
             | Operation::Extend { value, .. }
             | Operation::Overwrite { value, .. }
             | Operation::Stage { value, .. } => value,
-            Operation::Transaction { commands } => commands,
+            Operation::Transaction { commands } | Operation::ReadTransaction { commands } => {
+                commands
+            }
             Operation::Ask { call, .. } | Operation::Change { call } => call,
             Operation::TakeOver { from, .. } => from,
             Operation::Examine { question, .. } => question,
@@ -523,6 +539,7 @@ impl<'a> Command<'a> {
             }
             Operation::Flush => header(FLUSH, 0),
             Operation::Transaction { .. } => header(TRANSACTION, 0),
+            Operation::ReadTransaction { .. } => header(READ_TRANSACTION, 0),
             Operation::Expect { version, expires_at } => {
                 header(EXPECT, u8::from(expires_at.is_some()));
                 out.extend_from_slice(&version.0.to_le_bytes());
@@ -602,9 +619,8 @@ impl<'a> Command<'a> {
     pub fn check(bytes: &[u8]) -> Result<usize, DecodeError> {
         let layout = Layout::of(bytes)?;
         match layout.code {
-            LIMIT | EXPIRE | TRANSACTION | ASK | EXAMINE | CHANGE | ALTER | INCREMENT_FLOAT => {
-                Command::decode(bytes).map(|(_, length)| length)
-            }
+            LIMIT | EXPIRE | TRANSACTION | READ_TRANSACTION | ASK | EXAMINE | CHANGE | ALTER
+            | INCREMENT_FLOAT => Command::decode(bytes).map(|(_, length)| length),
             _ => Ok(layout.end),
         }
     }
@@ -666,6 +682,7 @@ impl<'a> Command<'a> {
                 transaction::check(value)?;
                 Operation::Transaction { commands: value }
             }
+            READ_TRANSACTION => transaction::read_together(value).ok_or(DecodeError::BadField)?,
             EXPECT => Operation::Expect {
                 version: Version(fields.u64_at(0)),
                 expires_at: (modifiers & 1 == 1).then(|| Millis(fields.u64_at(8))),
@@ -743,6 +760,7 @@ static FORMS: [Option<(u8, bool)>; 256] = {
         forms[code] = match code as u8 {
             GET | INSPECT | KEY_COUNT | FLUSH => Some((0, false)),
             SET_BARE | TRANSACTION | ASK | EXAMINE | CHANGE | ALTER | TAKE_OVER => Some((0, true)),
+            READ_TRANSACTION => Some((0, true)),
             SET_BIT => Some((4, false)),
             OVERWRITE => Some((4, true)),
             INCREMENT | INCREMENT_FLOAT | DELETE | EXPIRE | LIMIT => Some((8, false)),

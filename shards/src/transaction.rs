@@ -6,6 +6,8 @@
 //! all that WATCH and scripts need: who has read something, and decided by it, has what he decided
 //! carried out if nothing has changed since.
 //!
+//! Commands that all read need no entry: they run as one read ([`Operation::ReadTransaction`]).
+//!
 //! Where keys change faster than a trip takes, that would never come about. So a core can
 //! [claim](CLAIM) the shard before it reads.
 //!
@@ -19,7 +21,7 @@
 use std::collections::BTreeMap;
 
 use crate::collections::Call;
-use crate::command::{Command, DecodeError, Operation, VALUE_BYTES_MAX, is_encoded_transaction};
+use crate::command::{Command, DecodeError, Operation, VALUE_BYTES_MAX, has_encoded_commands};
 use crate::ids::Version;
 use crate::reader::Reader;
 use crate::reply::{Reply, Status, Token};
@@ -57,13 +59,28 @@ pub fn together(commands: &[u8]) -> Option<Operation<'_>> {
     is_sound.then_some(Operation::Transaction { commands })
 }
 
+/// The same for commands that are to run as one read; `None` also if one of them is no read.
+pub fn read_together(commands: &[u8]) -> Option<Operation<'_>> {
+    together(commands)?;
+    let only_reads = each(commands).all(|command| command.operation.is_read());
+    only_reads.then_some(Operation::ReadTransaction { commands })
+}
+
+/// The commands that are encoded one behind the other.
+pub fn each(mut commands: &[u8]) -> impl Iterator<Item = Command<'_>> {
+    std::iter::from_fn(move || {
+        let (command, length) = Command::decode(commands).ok()?;
+        commands = &commands[length..];
+        Some(command)
+    })
+}
+
 /// Whether these encoded commands may add more than [`GROWTH_BYTES_MAX`] beyond their own bytes: by
 /// writing far behind the end of strings, or by copying values of up to `value_bytes_max`. Every
 /// replica would allocate that at once, and again whenever it reads its log.
-pub fn may_grow_too_much(mut commands: &[u8], value_bytes_max: usize) -> bool {
+pub fn may_grow_too_much(commands: &[u8], value_bytes_max: usize) -> bool {
     let (mut lengths, mut moved_bytes) = (BTreeMap::new(), 0);
-    while let Ok((command, length)) = Command::decode(commands) {
-        commands = &commands[length..];
+    for command in each(commands) {
         let end_bytes = match command.operation {
             Operation::Overwrite { offset, .. } => offset as usize,
             Operation::SetBit { offset, .. } => offset as usize / 8,
@@ -98,7 +115,7 @@ pub(crate) fn check(mut encoded: &[u8]) -> Result<usize, DecodeError> {
     let mut is_beginning = true;
     while !encoded.is_empty() {
         // Before it is decoded, which would go as deep as somebody has nested them.
-        if is_encoded_transaction(encoded) {
+        if has_encoded_commands(encoded) {
             return Err(DecodeError::BadField);
         }
         let (command, length) = Command::decode(encoded)?;

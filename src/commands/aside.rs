@@ -110,6 +110,11 @@ impl Aside {
         })
     }
 
+    /// Gives back what [`asked`](Self::asked) takes. The answers can still be given.
+    pub fn forget_asked(&mut self) {
+        self.asked = RequestBatch::default();
+    }
+
     /// Lets `run` carry out what was asked, and takes the replies that it adds.
     pub fn carry_out(
         &mut self,

@@ -85,6 +85,9 @@ pub fn execute(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>) -> E
         NextCommand::Queue => transactions::company(execution.connection, spec),
         _ => spec.map_or(Company::Requests, |spec| match spec.flags.company() {
             Company::Scripts if hyperloglog::counts_one(spec, arguments) => Company::Requests,
+            Company::Nothing if streams::reading::is_one_request(spec, arguments) => {
+                Company::Requests
+            }
             company => company,
         }),
     };

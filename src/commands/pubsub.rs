@@ -170,11 +170,17 @@ pub(super) fn publish_sharded(execution: &mut Execution<'_, '_>, arguments: Argu
 fn publish_to(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>, is_sharded: bool) {
     let (channel, payload) = (arguments.at(1), arguments.at(2));
     execution.context.counters.late += u64::from(execution.connection.is_refusing);
-    if execution.connection.is_refusing || execution.context.pubsub.exchange.is_full() {
+    if execution.connection.is_refusing || execution.context.pubsub.is_full() {
         return execution.error(errors::of_status(Status::Overloaded));
     }
     if execution.check_name(channel) {
-        execution.call_cores(message(is_sharded, channel, payload));
+        let reply = execution.reply_context(Shape::Rendered);
+        let call = message(is_sharded, channel, payload);
+        match execution.settings.is_aside {
+            // Whoever has run it here sees to its time.
+            true => execution.call_cores(call),
+            false => execution.connection.publish(reply, call, execution.context),
+        }
     }
 }
 

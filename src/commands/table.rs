@@ -62,11 +62,10 @@ impl Flags {
     /// Beside what such a command may run.
     #[inline]
     pub fn company(self) -> Company {
-        match self.0 & (SCRIPTED.0 | ALONE.0 | AFTER_WRITES.0) {
+        match self.0 & (SCRIPTED.0 | ALONE.0) {
             0 => Company::Requests,
             _ if self.has(SCRIPTED) => Company::Scripts,
-            _ if self.has(ALONE) => Company::Nothing,
-            _ => Company::Reads,
+            _ => Company::Nothing,
         }
     }
 
@@ -102,8 +101,6 @@ pub const ALONE: Flags = Flags(1 << 12);
 pub const TAKES: Flags = WRITE.and(ALONE);
 /// All its keys have to be of one slot. COMMAND INFO says nothing of it.
 pub const ONE_SLOT: Flags = Flags(1 << 15);
-/// It waits for all that its connection wrote before. COMMAND INFO says nothing of it.
-const AFTER_WRITES: Flags = Flags(1 << 13);
 /// It may wait for somebody else to do something.
 const BLOCKING: Flags = Flags(1 << 14);
 /// It says what its connection listens to.

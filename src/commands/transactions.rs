@@ -3,7 +3,8 @@
 //! What follows MULTI is queued as it came. EXEC runs it [aside](Aside), which yields what each
 //! command asks of the engine; all of that goes to the shard as one
 //! [transaction](shards::transaction), whose answers become the replies. WATCH notes the versions
-//! of keys, and the transaction begins with the expectation that they still have them.
+//! of keys, and the transaction begins with the expectation that they still have them. The
+//! connection goes on while it is under way, as it does with any request (`commit`).
 //!
 //! Where a script is among the commands, all of them run as [scripts](crate::commands::scripts) do:
 //! here, on a copy of their keys, and what they write goes to the shard.
@@ -13,18 +14,17 @@
 //! send several commands at once: on the any-core port theirs may be of any slots, and become one
 //! transaction for each shard.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod commit;
 
-use proto::notes::Call;
+use std::collections::BTreeSet;
+
 use proto::resp::encode;
 use proto::resp::request::{Arguments, Parsed, RequestParser};
 use proto::slot;
 use shards::command::{Command, Operation};
 use shards::ids::ShardId;
-use shards::reply::{Class, Reply, Status, Token};
-use shards::transaction::{
-    TRANSACTION_BYTES_MAX, TRANSACTION_COMMANDS_MAX, answers, may_grow_too_much, together,
-};
+use shards::reply::{Reply, Status, Token};
+use shards::transaction::{TRANSACTION_BYTES_MAX, TRANSACTION_COMMANDS_MAX};
 
 use crate::commands::aside::Aside;
 use crate::commands::render::Shape;
@@ -33,9 +33,11 @@ use crate::commands::table::{ALONE, CommandSpec, Group, MOVABLE_KEYS, ONE_SLOT, 
 use crate::commands::{Execution, describe, errors, resolve, run, scripts};
 use crate::session::context::{BufferPool, SessionContext};
 use crate::session::errand::Errand;
-use crate::session::replies::{CALLED, ReplyQueue};
+use crate::session::replies::ReplyQueue;
 use crate::session::resp::{NextCommand, RespSettings};
 use crate::session::{Company, Connection, PortKind};
+pub use commit::Commit;
+use commit::Parts;
 
 /// What a connection has between WATCH or MULTI and the end of the transaction.
 #[derive(Debug, Default)]
@@ -52,8 +54,6 @@ pub struct Transaction {
     is_flawed: bool,
     /// Whether a script is among the requests, or what runs as one.
     has_scripts: bool,
-    /// Whether one of them publishes.
-    has_messages: bool,
 }
 
 /// Bytes of the requests that a connection may queue.
@@ -100,7 +100,6 @@ pub(super) fn queue(
             let transaction = execution.connection.transaction.get_or_insert_default();
             transaction.queued.extend_from_slice(execution.request);
             transaction.queued_count += 1;
-            transaction.has_messages |= spec.is_some_and(|spec| spec.name.ends_with("publish"));
             execution.answer(|out, _| encode::simple(out, "QUEUED"));
         }
         _ => note_refusal(execution.connection, execution.settings),
@@ -129,7 +128,6 @@ pub fn runs_as_script(spec: &CommandSpec) -> bool {
 pub(super) fn company(connection: &Connection, spec: Option<&'static CommandSpec>) -> Company {
     match spec.map(|spec| spec.name).zip(connection.transaction.as_ref()) {
         Some(("exec", open)) if open.has_scripts => Company::Scripts,
-        Some(("exec", open)) if open.has_messages => Company::Reads,
         _ => Company::Requests,
     }
 }
@@ -228,56 +226,14 @@ pub(super) fn execute(execution: &mut Execution<'_, '_>, _: Arguments<'_>) {
     }
     let mut aside = Aside::new(execution.connection, execution.settings);
     aside.run(&transaction.queued, execution.context);
-    let mut groups = BTreeMap::new();
-    if !transaction.expectations.is_empty() {
-        groups.insert(shard, (transaction.expectations, Vec::new()));
-    }
-    for (shard, token, command) in aside.asked() {
-        let (commands, tokens): &mut (Vec<u8>, Vec<Token>) = groups.entry(shard).or_default();
-        match command.operation {
-            // What takes several commands becomes a part of this one, and has one answer too.
-            Operation::Transaction { commands: several } => commands.extend_from_slice(several),
-            _ => command.encode(commands),
-        }
-        tokens.push(token);
-    }
-    let is_sound = groups.values().all(|(commands, _)| together(commands).is_some());
-    if !is_sound || aside.has_errand() {
+    let parts = Parts::gather(shard, transaction.expectations, &mut aside);
+    if !parts.are_sound() || aside.has_errand() {
         return execution.error(errors::TRANSACTION_TOO_LARGE);
     }
-    let value_bytes_max = execution.context.facts.value_bytes_max;
-    if groups.values().any(|(commands, _)| may_grow_too_much(commands, value_bytes_max)) {
+    if parts.may_grow_too_much(execution.context.facts.value_bytes_max) {
         return execution.error(errors::TRANSACTION_GROWS_TOO_MUCH);
     }
-    let calls = aside.take_calls();
-    if groups.is_empty() && calls.is_empty() {
-        let mut replies = Vec::new();
-        aside.take_replies(execution.context.buffers, &mut replies);
-        return execution.answer(|out, _| {
-            encode::array(out, transaction.queued_count);
-            out.extend_from_slice(&replies);
-        });
-    }
-    let context = execution.reply_context(Shape::Value);
-    let replies = &mut execution.connection.replies;
-    let sequence = replies.open(context);
-    for (part, (shard, (commands, _))) in (0..).zip(&groups) {
-        let Some(operation) = together(commands) else { continue };
-        let command = Command { key: b"", operation };
-        replies.send((sequence, part), *shard, &command, execution.context.requests);
-    }
-    let parts: Vec<_> = groups.into_iter().map(|(shard, (_, tokens))| (shard, tokens)).collect();
-    execution.connection.errand = Some(Box::new(Commit {
-        sequence,
-        request_bytes: execution.request.len(),
-        unanswered: parts.len(),
-        parts,
-        calls,
-        callers: Vec::new(),
-        aside,
-        queued_count: transaction.queued_count,
-        version: execution.settings.version,
-    }));
+    commit::begin(execution, parts, aside, transaction.queued_count);
 }
 
 /// Carries out a transaction in which there are scripts.
@@ -300,123 +256,6 @@ fn run_as_script(execution: &mut Execution<'_, '_>, transaction: Transaction) {
     let keys: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
     let program = Program::Transaction { count: queued_count, expectations };
     scripts::add_program(execution, &keys, queued, program);
-}
-
-/// A transaction on its way, or one for each of several shards.
-#[derive(Debug)]
-struct Commit {
-    sequence: u32,
-    request_bytes: usize,
-    /// The shards, and for each whose answers there are, in order.
-    parts: Vec<(ShardId, Vec<Token>)>,
-    unanswered: usize,
-    /// What is published when the shards have answered, and whose it is aside.
-    calls: Vec<(Token, Call)>,
-    /// Whose that is which was published. These answers are numbered behind those of the shards.
-    callers: Vec<Token>,
-    /// Where the commands were run, and wait for what comes of them.
-    aside: Aside,
-    queued_count: usize,
-    version: proto::resp::Version,
-}
-
-impl Errand for Commit {
-    fn sequence(&self) -> u32 {
-        self.sequence
-    }
-
-    fn is_due(&self) -> bool {
-        self.unanswered == 0
-    }
-
-    fn go_on(
-        &mut self,
-        _: &[u8],
-        connection: &mut Connection,
-        context: &mut SessionContext<'_>,
-    ) -> Option<usize> {
-        if !self.is_due() {
-            return None;
-        }
-        if self.calls.is_empty() {
-            return Some(self.request_bytes);
-        }
-        for (caller, call) in self.calls.drain(..) {
-            let part = (self.parts.len() + self.callers.len()) as u32;
-            let token = connection.replies.call((self.sequence, part));
-            context.pubsub.asked.push(Some(token), call);
-            self.callers.push(caller);
-        }
-        self.unanswered = self.callers.len();
-        None
-    }
-
-    fn take(
-        &mut self,
-        reply: &Reply,
-        value: Option<&[u8]>,
-        replies: &mut ReplyQueue,
-        buffers: &mut BufferPool,
-    ) {
-        let is_single = self.parts.len() == 1;
-        let place = reply.token.part as usize;
-        let mut out = Vec::new();
-        self.unanswered -= 1;
-        let Some((shard, tokens)) = self.parts.get_mut(place) else {
-            replies.settle(CALLED, false);
-            let token = self.callers[place - self.parts.len()];
-            self.aside.answer(&Reply { token, ..*reply }, value, buffers);
-            return self.finish_if_answered(out, replies, buffers);
-        };
-        replies.settle(*shard, true);
-        match reply.status {
-            Status::Ok => {
-                let answers = answers(value.unwrap_or_default(), Token::default());
-                for ((answer, value), &token) in answers.zip(&*tokens) {
-                    self.aside.answer(&Reply { token, ..answer }, value, buffers);
-                }
-            }
-            Status::ConditionFailed => encode::nil_array(&mut out, self.version),
-            status if is_single => encode::error(&mut out, errors::of_status(status).as_bytes()),
-            // Each of these commands has this outcome, and the others have theirs. Nobody is told
-            // of what may not have happened.
-            status => {
-                for &token in &*tokens {
-                    self.aside.answer(&Reply::bare(token, status), None, buffers);
-                }
-                let not_done =
-                    if status.class() == Class::NotDone { status } else { Status::Overloaded };
-                for (token, _) in self.calls.drain(..) {
-                    self.aside.answer(&Reply::bare(token, not_done), None, buffers);
-                }
-            }
-        }
-        if !out.is_empty() {
-            self.calls.clear();
-        }
-        self.finish_if_answered(out, replies, buffers);
-    }
-}
-
-impl Commit {
-    /// Answers the client, unless more is to come. Without `out` the commands have their replies.
-    fn finish_if_answered(
-        &mut self,
-        mut out: Vec<u8>,
-        replies: &mut ReplyQueue,
-        buffers: &mut BufferPool,
-    ) {
-        if self.unanswered > 0 || !self.calls.is_empty() {
-            return;
-        }
-        if out.is_empty() && self.aside.is_overflowed() {
-            encode::error(&mut out, errors::of_status(Status::AnswersTooLong).as_bytes());
-        } else if out.is_empty() {
-            encode::array(&mut out, self.queued_count);
-            self.aside.take_replies(buffers, &mut out);
-        }
-        replies.finish_with(self.sequence, buffers, |output| output.extend_from_slice(&out));
-    }
 }
 
 /// The expectation that a key is as this reply to a read says.

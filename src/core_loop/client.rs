@@ -42,6 +42,7 @@ use crate::net::input::{Consumer, Input, Received, SCRATCH_BYTES};
 use crate::net::runtime::yield_now;
 use crate::net::stream::{Stream, Transfer, Transport};
 use crate::net::timers::{sleep, with_deadline};
+use crate::pubsub::PubSub;
 use crate::pubsub::listeners::Message;
 use crate::session::clients::ClientDirectory;
 use crate::session::{BufferPool, Session, SessionContext};
@@ -81,6 +82,8 @@ pub struct Client {
     pub is_listed: bool,
     /// Whether it is on the list of connections to be written.
     pub is_dirty: bool,
+    /// Whether it is on the list of those whose messages wait for more.
+    pub is_gathering: bool,
     /// Until when its output waits for more, if it does.
     pub corked_until: Option<Nanos>,
     /// Whether a task waits for room to write on.
@@ -156,6 +159,7 @@ impl Client {
             publishes: false,
             is_listed: false,
             is_dirty: false,
+            is_gathering: false,
             corked_until: None,
             is_sending: false,
             pushed_bytes: 0,
@@ -199,17 +203,17 @@ impl Client {
     }
 
     /// Takes a reply of the engine, one of `replies`. If there is more to ask, it goes to
-    /// `requests`.
+    /// `requests` or `pubsub`.
     pub fn reply(
         &mut self,
         reply: &Reply,
         replies: &mut Replies,
         buffers: &mut BufferPool,
-        requests: &mut RequestBatch,
+        (requests, pubsub): (&mut RequestBatch, &mut PubSub),
     ) {
-        let before = requests.requests().len();
-        self.session.reply(reply, replies, buffers, requests);
-        let asked = (requests.requests().len() - before) as u32;
+        let before = requests.requests().len() + pubsub.asked.len();
+        self.session.reply(reply, replies, buffers, (requests, pubsub));
+        let asked = (requests.requests().len() + pubsub.asked.len() - before) as u32;
         self.in_flight = (self.in_flight + asked).saturating_sub(1);
     }
 
@@ -499,7 +503,8 @@ impl Client {
         let called = lent.context.pubsub.asked.len() - calls_before;
         let asked = lent.context.requests.requests().len() - before + called;
         let is_held_back = next == Next::Resumed && self.is_held_back(lent.congestion);
-        self.publishes = called > 0 || self.publishes && (self.in_flight > 0 || is_held_back);
+        let has_messages = called > 0 || self.session.has_waiting_messages();
+        self.publishes = has_messages || self.publishes && (self.in_flight > 0 || is_held_back);
         self.in_flight += asked as u32;
         self.is_paused = matches!(
             next,
@@ -554,7 +559,7 @@ impl Client {
     /// Refuses the request `first` and all behind it. What they asked for stands in the batch,
     /// behind `length` others, among what had to be asked once more for requests before them.
     fn refuse_from(&mut self, first: u32, length: usize, lent: &mut Lent<'_>) {
-        let SessionContext { requests, buffers, .. } = &mut lent.context;
+        let SessionContext { requests, buffers, pubsub, .. } = &mut lent.context;
         // Numbers begin anew in the end; there are never many at a time.
         let is_late = |token: Token| token.sequence.wrapping_sub(first) < u32::MAX / 2;
         let tokens = requests.take_back(length, is_late);
@@ -562,7 +567,7 @@ impl Client {
         let mut replies = Replies::default();
         for token in tokens {
             let reply = Reply::bare(token, Status::Overloaded);
-            self.session.reply(&reply, &mut replies, buffers, requests);
+            self.session.reply(&reply, &mut replies, buffers, (requests, pubsub));
         }
     }
 

@@ -5,6 +5,9 @@
 //! turn: the engine has its own clients. Rounds take the bulk lane, where a long message does not
 //! hold up heartbeats, and answers take the turn lane.
 //!
+//! A send costs as much as to hand out dozens of messages. So while there are more than a turn has
+//! time for, listeners are sent theirs only every [`GATHERING_TIME`].
+//!
 //! A message is copied for each client, and a client that does not take its messages owes memory to
 //! everybody. Beyond [`PUSHED_BYTES_MAX`] messages wait until clients have taken some, and if that
 //! takes longer than [`PATIENCE`], those that owe most are disconnected.
@@ -15,7 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use proto::notes::{self, Call, Content, Round, Task};
 use shards::contract::Lane;
-use shards::ids::{Address, CoreIndex};
+use shards::ids::{Address, CoreIndex, Nanos};
 
 use super::state::State;
 use super::table::ConnectionId;
@@ -30,10 +33,22 @@ const PUSHED_BYTES_MAX: usize = 256 << 20;
 const GATHERED_BYTES_MAX: usize = 32 << 20;
 /// How long a turn deals with messages.
 const TIME_MAX: Duration = Duration::from_millis(1);
+/// How long messages that were handed out wait for those that are still to be.
+pub const GATHERING_TIME: Nanos = Nanos(10_000_000);
 /// Steps between two looks at the clock.
 const STEPS_MAX: u32 = 32;
 /// How long messages wait for clients that take none.
 const PATIENCE: Duration = Duration::from_secs(1);
+
+/// Messages that were handed out, and that nobody was asked to send yet.
+#[derive(Debug, Default)]
+pub struct Gathered {
+    /// Who has some; each of them once.
+    listeners: Vec<ConnectionId>,
+    bytes: usize,
+    /// The time of the turn with the first.
+    since: Nanos,
+}
 
 impl State {
     /// Asks all cores for what clients of this one want of them.
@@ -68,7 +83,7 @@ impl State {
             return;
         }
         let until = clock::monotonic().0 + TIME_MAX.as_nanos() as u64;
-        let (mut steps, mut gathered) = (0_u32, 0);
+        let mut steps = 0_u32;
         while let Some(mut duty) = self.pubsub.duties.pop_front() {
             loop {
                 steps += 1;
@@ -78,36 +93,55 @@ impl State {
                     self.pubsub.duties.push_front(duty);
                     // Without room it is tried again when clients may have taken some.
                     follow_ups.again |= is_late;
+                    if !is_late || self.now.monotonic.0 >= self.gathered.since.0 + GATHERING_TIME.0
+                    {
+                        self.end_gathering();
+                    }
                     return;
                 }
                 match duty.go_on(self.here, &self.pubsub.listeners) {
-                    Step::Message => gathered += self.hand_out(&duty),
+                    Step::Message => self.hand_out(&duty),
                     Step::Tried => steps = steps.next_multiple_of(STEPS_MAX) - 1,
                     Step::Answered => {}
                     Step::Done => break,
                 }
-                if gathered > GATHERED_BYTES_MAX {
+                if self.gathered.bytes > GATHERED_BYTES_MAX {
+                    self.end_gathering();
                     self.flush_dirty(&mut follow_ups.blocked_clients);
-                    gathered = 0;
                 }
             }
             self.answer(duty, follow_ups);
         }
+        self.end_gathering();
     }
 
-    /// Hands the next message to the next client. Returns how many bytes that takes.
-    fn hand_out(&mut self, duty: &Duty) -> usize {
-        let Some((id, message)) = duty.current() else { return 0 };
+    /// Hands the next message to the next client.
+    fn hand_out(&mut self, duty: &Duty) {
+        let Some((id, message)) = duty.current() else { return };
         let id = ConnectionId(id);
-        let Some(client) = self.clients.get_mut(id) else { return 0 };
+        let Some(client) = self.clients.get_mut(id) else { return };
         let length = client.push(&message, &mut self.buffers);
         self.pushed_bytes += length;
         self.counters.messages_delivered += 1;
-        if !client.is_dirty {
-            client.is_dirty = true;
-            self.dirty.push(id);
+        self.gathered.bytes += length;
+        if self.gathered.listeners.is_empty() {
+            self.gathered.since = self.now.monotonic;
         }
-        length
+        if !std::mem::replace(&mut client.is_gathering, true) {
+            self.gathered.listeners.push(id);
+        }
+    }
+
+    /// Puts those who have gathered messages on the list of connections to be written.
+    fn end_gathering(&mut self) {
+        self.gathered.bytes = 0;
+        for id in self.gathered.listeners.drain(..) {
+            let Some(client) = self.clients.get_mut(id) else { continue };
+            client.is_gathering = false;
+            if !std::mem::replace(&mut client.is_dirty, true) {
+                self.dirty.push(id);
+            }
+        }
     }
 
     fn answer(&mut self, duty: Duty, follow_ups: &mut FollowUps) {

@@ -284,6 +284,7 @@ fn assemble(start: CoreStart) -> io::Result<Assembled> {
         heard: Vec::new(),
         pushed_bytes: 0,
         no_room: None,
+        gathered: messages::Gathered::default(),
         counters: CoreCounters::default(),
         seats: start.seats,
         totals: start.board,

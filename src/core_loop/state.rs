@@ -19,6 +19,7 @@ use sockets::{SOCKETS_MIN, SocketRing};
 use super::client::{Client, Flushed, Next};
 use super::corks::Corks;
 use super::log::LogPort;
+use super::messages::Gathered;
 use super::seats::Seats;
 use super::shares::Shares;
 use super::table::{ConnectionId, Table};
@@ -120,6 +121,8 @@ pub struct State {
     /// Since when those are too many, and when they last were, in nanoseconds of the monotonic
     /// clock.
     pub no_room: Option<(u64, u64)>,
+    /// Messages that wait for more before they are sent.
+    pub gathered: Gathered,
     /// What the loop counts.
     pub counters: CoreCounters,
     /// Room for connections, shared with the other cores.
@@ -451,7 +454,7 @@ impl State {
                 }
                 continue;
             };
-            client.reply(reply, replies, &mut self.buffers, &mut self.batch);
+            client.reply(reply, replies, &mut self.buffers, (&mut self.batch, &mut self.pubsub));
             if !client.is_dirty {
                 client.is_dirty = true;
                 self.dirty.push(id);

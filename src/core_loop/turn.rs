@@ -104,7 +104,8 @@ impl State {
         self.call_readers();
         self.cork_dirty();
         self.flush_dirty(&mut follow_ups.blocked_clients);
-        follow_ups.again |= !self.batch.is_empty() || self.scripts.is_due();
+        follow_ups.again |=
+            !self.batch.is_empty() || self.scripts.is_due() || !self.pubsub.asked.is_empty();
         self.resume_congested();
         self.call_shares();
         self.answer_drained();

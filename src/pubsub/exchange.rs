@@ -268,9 +268,9 @@ impl Exchange {
         self.open_bytes > CONGESTED_BYTES
     }
 
-    /// Whether nobody may publish any more.
-    pub fn is_full(&self) -> bool {
-        self.open_bytes > FULL_BYTES
+    /// Whether nobody may publish any more, where calls of so many bytes wait for their round.
+    pub fn is_full(&self, asked_bytes: usize) -> bool {
+        self.open_bytes + asked_bytes > FULL_BYTES
     }
 
     /// Takes out what calls have come to.

@@ -39,6 +39,13 @@ pub struct PubSub {
     pub duties: VecDeque<Duty>,
 }
 
+impl PubSub {
+    /// Whether so much is under way, or about to be, that messages are refused.
+    pub fn is_full(&self) -> bool {
+        self.exchange.is_full(self.asked.bytes_len())
+    }
+}
+
 /// Longest name of a channel or a pattern, in bytes: how long a name takes to be compared with a
 /// pattern grows with both.
 pub const NAME_BYTES_MAX: usize = 4 << 10;

@@ -10,6 +10,7 @@ use crate::commands::transactions::Transaction;
 use crate::session::clients::{Client, ClientDirectory, ClientSlot};
 use crate::session::context::BufferPool;
 use crate::session::errand::Errand;
+use crate::session::pipelined::Pipelined;
 use crate::session::replies::{CoreReads, ReplyContext, ReplyQueue};
 
 /// Which kind of listener a connection came in at.
@@ -39,8 +40,6 @@ pub enum Company {
     Requests,
     /// Scripts. It is one.
     Scripts,
-    /// What only reads.
-    Reads,
     /// Nothing.
     Nothing,
 }
@@ -53,8 +52,6 @@ enum Barrier {
     Scripts,
     /// The answers to all other requests.
     Requests,
-    /// The answers to all requests that write, and the end of all scripts.
-    Writes,
     /// The answers to all requests, and the end of all scripts.
     Everything,
     /// The end of one of many scripts.
@@ -76,6 +73,8 @@ pub struct Connection {
     pub replies: ReplyQueue,
     /// The request under way that takes several steps.
     pub errand: Option<Box<dyn Errand>>,
+    /// Transactions under way, and messages that wait for writes.
+    pub(super) pipelined: Option<Box<Pipelined>>,
     /// Scripts under way.
     scripts: u32,
     /// What the next request has to wait for.
@@ -103,6 +102,7 @@ impl Connection {
             phase: Phase::Open,
             replies,
             errand: None,
+            pipelined: None,
             scripts: 0,
             barrier: Barrier::None,
             transaction: None,
@@ -124,7 +124,6 @@ impl Connection {
             Company::Requests => Barrier::Scripts,
             Company::Scripts if self.replies.needs_engine() => Barrier::Requests,
             Company::Scripts => Barrier::Room,
-            Company::Reads => Barrier::Writes,
             Company::Nothing => Barrier::Everything,
         };
         self.barrier = if self.is_barred_by(barrier) { barrier } else { Barrier::None };
@@ -154,7 +153,6 @@ impl Connection {
             Barrier::None => false,
             Barrier::Scripts => self.scripts > 0,
             Barrier::Requests => self.replies.needs_engine(),
-            Barrier::Writes => self.scripts > 0 || self.replies.has_unanswered_writes(),
             Barrier::Everything => self.scripts > 0 || self.replies.needs_engine(),
             Barrier::Room => self.scripts >= SCRIPTS_MAX,
         }
@@ -219,6 +217,7 @@ impl Connection {
     pub fn wants_input(&self) -> bool {
         self.phase == Phase::Open
             && self.errand.is_none()
+            && self.pipelined.as_ref().is_none_or(|pipelined| pipelined.has_room())
             && !self.is_barred_by(self.barrier)
             && self.replies.slots_len() < REQUESTS_IN_FLIGHT_MAX
             && self.replies.outstanding() < REQUESTS_IN_FLIGHT_MAX as u32

@@ -1,9 +1,9 @@
 //! Requests that take more than one question to the engine.
 //!
 //! What a client asks is mostly one request to the engine, whose outcome is the reply. Some take
-//! several steps: a long value goes in parts, a transaction is put together first, a scan asks one
-//! shard after the other. Such a request is an errand of its connection. It stays where it was
-//! received until it is done, so that it can be gone on with, or begun anew.
+//! several steps: a long value goes in parts, a scan asks one shard after the other. Such a request
+//! is an errand of its connection. It stays where it was received until it is done, so that it can
+//! be gone on with, or begun anew.
 //!
 //! Invariants: a connection has one errand at a time, and takes no other request before its end;
 //! what an errand asks the engine has the errand's place in the reply queue as its sequence.

@@ -20,6 +20,7 @@ pub mod connection;
 pub mod context;
 pub mod errand;
 pub mod long_writes;
+mod pipelined;
 pub mod recent_limits;
 pub mod replies;
 pub mod resp;
@@ -39,6 +40,7 @@ pub use context::{BufferPool, ServerFacts, SessionContext};
 pub use replies::CoreReads;
 
 use crate::net::protection::TLS_HANDSHAKE;
+use crate::pubsub::PubSub;
 use crate::pubsub::listeners::Message;
 use binary::BinaryState;
 use clients::ClientDirectory;
@@ -153,22 +155,31 @@ impl Session {
     }
 
     /// Takes the engine's reply to a request of this session, which is one of `replies`, in any
-    /// order. If there is more to ask, it goes to `requests`.
+    /// order. If there is more to ask, it goes to `requests`, and messages that have waited for it
+    /// go to `pubsub`.
     pub fn reply(
         &mut self,
         reply: &Reply,
         replies: &mut Replies,
         buffers: &mut BufferPool,
-        requests: &mut RequestBatch,
+        (requests, pubsub): (&mut RequestBatch, &mut PubSub),
     ) {
-        if self.connection.reply_to_errand(reply, replies.value(reply), buffers) {
-            return;
+        let connection = &mut self.connection;
+        if !connection.reply_to_errand(reply, replies.value(reply), buffers)
+            && !connection.reply_to_commit(reply, replies.value(reply), buffers)
+        {
+            let queue = &mut connection.replies;
+            match replies.take_long(reply) {
+                Some(value) => queue.reply_long(reply, value, buffers, requests),
+                None => queue.reply(reply, replies.value(reply), buffers, requests),
+            }
         }
-        let queue = &mut self.connection.replies;
-        match replies.take_long(reply) {
-            Some(value) => queue.reply_long(reply, value, buffers, requests),
-            None => queue.reply(reply, replies.value(reply), buffers, requests),
-        }
+        connection.release_messages(pubsub, buffers);
+    }
+
+    /// Whether messages wait for the replies to writes.
+    pub fn has_waiting_messages(&self) -> bool {
+        self.connection.has_waiting_messages()
     }
 
     /// Takes the reply to the script whose place is `sequence`.

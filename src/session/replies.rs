@@ -22,18 +22,18 @@ mod core_reads;
 mod long_reads;
 mod order;
 mod output;
+mod questions;
 
 use std::collections::VecDeque;
 use std::rc::Rc;
 
 use proto::limits::OUTPUT_BYTES_MAX;
-use shards::collections::{Call, Kind, answer_bytes};
+use shards::collections::{Kind, answer_bytes};
 use shards::command::{Command, Operation};
 use shards::headroom::HeadroomBuffer;
 use shards::ids::ShardId;
 use shards::reply::{Class, Reply, Status, Token};
 use shards::request::{ReadFrom, RequestBatch};
-use shards::strings::Question;
 
 use crate::commands::binary::BinaryReply;
 use crate::commands::render::RespReply;
@@ -46,6 +46,10 @@ use long_reads::{LongReads, PartialRead};
 pub use order::CHAINED_READS_MAX;
 use order::Order;
 use output::Output;
+#[cfg(test)]
+pub use questions::QUESTIONS_MAX;
+use questions::{OWED_BYTES_MAX, Questions, weight_of};
+pub use questions::{has_room_beside, transaction_weight};
 
 /// How the outcome of a request is put into words, with what the protocol needs for it.
 #[derive(Clone, Copy, Debug)]
@@ -252,64 +256,6 @@ impl Slot {
     }
 }
 
-/// Questions about collections and parts of strings, and writes that return a whole value, that
-/// may be under way. Nobody knows before how long the answers are, and a connection may not owe too
-/// much. So it begins with few, and goes on with as many as would come to [`ANSWERS_BYTES`] if all
-/// were as long as those that came last. If they are much longer after all, reads that would make
-/// it owe more than [`OWED_BYTES_MAX`] are refused.
-#[derive(Clone, Copy, Debug)]
-struct Questions {
-    unanswered: u16,
-    allowed: u16,
-}
-
-/// Questions that a connection begins with.
-const QUESTIONS_AT_FIRST: u16 = 8;
-/// Most that may be under way, however short the last answers were: the next ones may all look at
-/// megabytes, in one turn.
-pub const QUESTIONS_MAX: usize = 128;
-/// What a question counts for that looks at a whole list, however long that is.
-const SEARCH_WEIGHT: u16 = QUESTIONS_MAX as u16 / 4;
-/// See [`Questions`]. In RESP they have up to three times as many bytes.
-const ANSWERS_BYTES: usize = 8 << 20;
-/// See [`Questions`]. Reads of strings come to 36 MiB at most (`long_reads`), and are not refused:
-/// beside them there is still room for answers, and beside answers for most of them.
-const OWED_BYTES_MAX: usize = 48 << 20;
-
-/// What a question counts for. About a string it is known beforehand how much it may look at, and
-/// answer with.
-fn weight_of(operation: &Operation<'_>, value_bytes_max: usize) -> u16 {
-    const WEIGHT_BYTES: usize = ANSWERS_BYTES / QUESTIONS_MAX;
-    match operation {
-        Operation::Ask { call, .. } if Call::passes_by_all(call) => SEARCH_WEIGHT,
-        Operation::Ask { .. }
-        | Operation::Set { return_old: true, .. }
-        | Operation::Delete { return_old: true, .. }
-        | Operation::Expire { return_value: true, .. } => 1,
-        Operation::Examine { question, .. } => {
-            let question = Question::decode(question);
-            let bytes = question.map_or(0, |question| question.bytes_max(value_bytes_max));
-            1 + (bytes / WEIGHT_BYTES) as u16
-        }
-        _ => 0,
-    }
-}
-
-impl Default for Questions {
-    fn default() -> Self {
-        Questions { unanswered: 0, allowed: QUESTIONS_AT_FIRST }
-    }
-}
-
-impl Questions {
-    /// Notes an answer with so many bytes.
-    fn settle(&mut self, weight: u16, bytes: usize) {
-        self.unanswered = self.unanswered.saturating_sub(weight);
-        let fitting = (ANSWERS_BYTES / bytes.max(1)).min(QUESTIONS_MAX) as u16;
-        self.allowed = (2 * self.allowed).min(fitting).max(1);
-    }
-}
-
 /// The shard for which calls to all cores count, since they have none.
 pub const CALLED: ShardId = ShardId(0);
 
@@ -384,9 +330,7 @@ impl ReplyQueue {
         };
         let command = &Command { operation, ..*command };
         let question_weight = weight_of(&operation, value_bytes_max);
-        // What is queued for a transaction is sent with it, however much that is.
-        let unanswered = &mut self.questions.unanswered;
-        *unanswered = unanswered.saturating_add(question_weight);
+        self.questions.ask(question_weight);
         let held = self.hold(held);
         self.slots.push_back(Slot {
             waiting: 1,
@@ -585,6 +529,45 @@ impl ReplyQueue {
         sequence
     }
 
+    /// The same for a transaction, which counts for so many questions. It ends with
+    /// [`finish_transaction`](Self::finish_transaction).
+    pub fn open_transaction(&mut self, context: ReplyContext, is_write: bool, weight: u16) -> u32 {
+        let (sequence, since_us) = (self.next_sequence(), self.share.now_us());
+        self.questions.ask(weight);
+        let slot = Slot { waiting: 1, is_write, since_us, ..Slot::new(context) };
+        self.slots.push_back(Slot { question_weight: weight, ..slot });
+        sequence
+    }
+
+    /// Answers the transaction that has the number `sequence` with `reply`; or with what `refuse`
+    /// appends, if the connection would owe too much with that and others.
+    pub fn finish_transaction(
+        &mut self,
+        sequence: u32,
+        reply: &[u8],
+        buffers: &mut BufferPool,
+        refuse: impl FnOnce(&mut Vec<u8>),
+    ) {
+        let Some(slot) = self.slots.get(sequence.wrapping_sub(self.head) as usize) else { return };
+        self.questions.settle(slot.question_weight, reply.len());
+        match has_room_beside(self.buffered_bytes(), reply.len()) {
+            true => self.finish_with(sequence, buffers, |out| out.extend_from_slice(reply)),
+            false => self.finish_with(sequence, buffers, refuse),
+        }
+    }
+
+    /// The number of the first request from `first` on that may write and is not answered, or `end`
+    /// if there is none before that.
+    pub fn first_unanswered_write(&self, first: u32, end: u32) -> u32 {
+        let length = (end.wrapping_sub(self.head) as usize).min(self.slots.len());
+        // Those before the head are answered.
+        let start = Some(first.wrapping_sub(self.head) as usize).filter(|&start| start <= length);
+        let is_awaited =
+            |&offset: &usize| self.slots[offset].is_write && self.slots[offset].waiting > 0;
+        let found = (start.unwrap_or(0)..length).find(is_awaited);
+        found.map_or(end, |offset| self.head.wrapping_add(offset as u32))
+    }
+
     /// Notes that the request with the number `sequence` waits for somebody else.
     pub fn leave_untimed(&mut self, sequence: u32) {
         let offset = sequence.wrapping_sub(self.head) as usize;
@@ -599,6 +582,12 @@ impl ReplyQueue {
         let sequence = self.next_sequence();
         self.slots.push_back(Slot { waiting: 1, ..Slot::new(context) });
         self.call((sequence, 0))
+    }
+
+    /// Ends what [`open_call`](Self::open_call) has begun with an error: nobody was asked.
+    pub fn refuse_call(&mut self, reply: &Reply, buffers: &mut BufferPool) {
+        self.settle(CALLED, false);
+        self.finish(reply.token.sequence, reply, None, buffers);
     }
 
     /// Notes that all cores are asked something, as part `part` of what has the slot `sequence`.
@@ -788,12 +777,7 @@ impl ReplyQueue {
             && (self.order.has_reads(shard) || !self.long_reads.is_empty())
             && !matches!(command.operation, Operation::Stage { .. })
         {
-            self.protect_reads(shard, command.key, requests);
-            if let Operation::TakeOver { from, how } = command.operation
-                && how.removes
-            {
-                self.protect_reads(shard, from, requests);
-            }
+            self.protect_reads_from(shard, command, requests);
         }
         let ordered =
             if is_read { self.order.send_read(shard) } else { self.order.send_write(shard) };
@@ -930,7 +914,7 @@ impl ReplyQueue {
 
     /// Whether another question about a collection may be asked.
     pub fn has_room_for_questions(&self) -> bool {
-        self.questions.unanswered < self.questions.allowed
+        self.questions.has_room()
     }
 
     /// Whether more output gathered than a connection may owe.

@@ -205,7 +205,12 @@ impl Rig {
         if reply.token.connection == ROUNDS {
             return self.scripts.take(&reply, value);
         }
-        self.session.reply(&reply, &mut replies, &mut self.buffers, &mut self.requests);
+        self.session.reply(
+            &reply,
+            &mut replies,
+            &mut self.buffers,
+            (&mut self.requests, &mut self.pubsub),
+        );
     }
 
     /// Takes the output.

@@ -253,6 +253,13 @@ impl<'a> Call<'a> {
         { self.elements }.nth(2).flatten().and_then(StreamId::from_bytes).is_some()
     }
 
+    /// Whether an encoded call that writes is answered with elements, however long those are.
+    pub fn takes_elements(encoded: &[u8]) -> bool {
+        use Action::{Claim, ClaimNext, Deliver, Move, Pop};
+        let action = encoded.first().copied().and_then(Action::from_code);
+        matches!(action, Some(Pop | Move | Deliver | Claim | ClaimNext))
+    }
+
     /// Whether it may note a thousand entries of a stream.
     pub(crate) fn is_laborious(encoded: &[u8]) -> bool {
         matches!(encoded, [action, kind, ..] if *kind == Kind::Stream as u8

@@ -87,6 +87,8 @@ fn samples() -> Vec<Command<'static>> {
             Operation::Expect { version: Version(9), expires_at: Some(Millis(0)) },
             Operation::Ask { call: b"\x03\0\0\0\0\x02f", peek: true },
             Operation::Change { call: b"\x40\x02\0\0\0\x02m" },
+            // It reads "n".
+            Operation::ReadTransaction { commands: b"\x01\0\x01\0\0\0\0\0n" },
             // It adds one to "n".
             Operation::Transaction { commands: b"\x12\0\x01\0\0\0\0\0\x01\0\0\0\0\0\0\0n" },
         ])

@@ -93,7 +93,7 @@ impl Work {
         let (bytes_max, refusal) = match operation {
             _ if bytes < COUNTED_BYTES_MIN => return Ok(()),
             // All who wait for a stream ask at once.
-            Operation::Get { .. } | Operation::Ask { .. } => {
+            Operation::Get { .. } | Operation::Ask { .. } | Operation::ReadTransaction { .. } => {
                 (READ_BYTES_PER_TURN, Status::Overloaded)
             }
             // Who asks for parts of values limits that by himself.

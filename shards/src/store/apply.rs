@@ -33,7 +33,7 @@ use crate::command::{
 };
 use crate::ids::{Millis, Version};
 use crate::reply::Status;
-use crate::transaction::Answers;
+use crate::transaction::{self, Answers};
 pub use image::Image;
 use movement::Movement;
 pub use searches::Searches;
@@ -241,6 +241,36 @@ impl Store {
         Effect { value: Source::Parting, written, ..Effect::bare(Status::Ok) }
     }
 
+    /// Runs the reads of a transaction, unless one of their keys is due.
+    #[cold]
+    pub(super) fn read_together(&mut self, encoded: &[u8], running: Millis) -> ReadOutcome<'_> {
+        let is_due = |command: Command<'_>| {
+            let entry = self.find(self.hash(command.key), command.key);
+            let deadline = entry.map(|entry| self.entries.deadline(entry));
+            deadline.is_some_and(|deadline| self.stamp.0 < deadline && deadline <= running.0)
+        };
+        if transaction::each(encoded).any(is_due) {
+            return ReadOutcome::Due;
+        }
+        let (mut searches, mut answers, mut answered) =
+            (Searches::default(), Answers::default(), 0);
+        for command in transaction::each(encoded) {
+            if !searches.admit(self, &command) {
+                answers.push(&Outcome::bare(Status::Overloaded), Answer::Wanted);
+            } else if answered > ANSWERED_BYTES_MAX {
+                answers.push(&Outcome::bare(Status::AnswersTooLong), Answer::Wanted);
+            } else {
+                let ReadOutcome::Done(outcome) = self.read(&command, running) else {
+                    return ReadOutcome::Due;
+                };
+                answered += answer_bytes(outcome.status, outcome.value);
+                answers.push(&outcome, Answer::Wanted);
+            }
+        }
+        self.parting = answers.into_encoded();
+        ReadOutcome::Done(Outcome { value: Some(&self.parting), ..Outcome::bare(Status::Ok) })
+    }
+
     /// Carries out a command that is not a transaction.
     fn carry_out(
         &mut self,
@@ -258,6 +288,7 @@ impl Store {
             | Operation::Examine { .. }
             | Operation::KeyCount
             | Operation::Scan { .. }
+            | Operation::ReadTransaction { .. }
             | Operation::Transaction { .. } => Effect::bare(Status::Invalid),
             Operation::Flush => {
                 let number = self.keys();
@@ -366,6 +397,7 @@ impl Store {
             | Operation::Examine { .. }
             | Operation::KeyCount
             | Operation::Scan { .. }
+            | Operation::ReadTransaction { .. }
             | Operation::Transaction { .. }
             | Operation::Flush
             | Operation::Limit { .. } => Effect::bare(Status::Invalid),

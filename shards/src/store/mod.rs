@@ -438,6 +438,9 @@ impl Store {
             Operation::Scan { cursor, count } => {
                 return ReadOutcome::Done(self.scan(cursor, count));
             }
+            Operation::ReadTransaction { commands } => {
+                return self.read_together(commands, running);
+            }
             Operation::KeyCount => {
                 let number = self.keys() - self.due_keys();
                 return ReadOutcome::Done(Outcome { number, ..Outcome::bare(Status::Ok) });

@@ -8,7 +8,7 @@ use history::register::{Condition, Input};
 use shards::command::{Command, Operation};
 use shards::ids::Version;
 use shards::reply::{Reply, Status};
-use shards::transaction::{CLAIM, RELEASE, answers};
+use shards::transaction::{CLAIM, RELEASE, answers, read_together};
 
 use crate::random::Random;
 use crate::workload::{key_name, operation_of};
@@ -39,6 +39,12 @@ pub fn commands_for(key: u64, input: &Input) -> Vec<u8> {
         input => add(operation_of(input)),
     }
     encoded
+}
+
+/// What carries these commands, for the request with this number. Reads take both ways.
+pub fn operation(number: usize, commands: &[u8]) -> Operation<'_> {
+    let read = read_together(commands).filter(|_| number.is_multiple_of(2));
+    read.unwrap_or(Operation::Transaction { commands })
 }
 
 /// What the reply to such a transaction says of the one command. If the expectation did not hold,

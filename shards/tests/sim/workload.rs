@@ -544,7 +544,9 @@ impl World {
         let commands = is_transaction.then(|| transactions::commands_for(key, &input));
         let (operation, asked) = match (self.first_part(place, key, &input), &commands) {
             (Some(first_part), _) => first_part,
-            (None, Some(commands)) => (Operation::Transaction { commands }, Asked::Transaction),
+            (None, Some(commands)) => {
+                (transactions::operation(record, commands), Asked::Transaction)
+            }
             (None, None) => (operation_of(&input), Asked::Whole),
         };
         let Workload { clients, records, replica_reads, claims, .. } = &mut self.workload;

@@ -25,6 +25,7 @@ use super::groups::check_names;
 use super::{INVALID_ID, StreamForm, call, is, names, parse_id};
 use crate::commands::collections::Form;
 use crate::commands::render::Shape;
+use crate::commands::table::CommandSpec;
 use crate::commands::taking::{KEYS_BYTES_MAX, Patience};
 use crate::commands::{Execution, errors};
 use crate::session::Connection;
@@ -604,6 +605,18 @@ fn begin(
         is_ending: false,
         counted: None,
     }));
+}
+
+/// Whether this is XREAD or XREADGROUP of one stream and without BLOCK. It may say no where a name
+/// looks like one of these words.
+pub(in crate::commands) fn is_one_request(spec: &CommandSpec, arguments: Arguments<'_>) -> bool {
+    if !spec.name.starts_with("xread") {
+        return false;
+    }
+    let ending = arguments.iter().position(|word| is(word, "BLOCK") || is(word, "STREAMS"));
+    ending.is_some_and(|position| {
+        position + 3 == arguments.len() && is(arguments.at(position), "STREAMS")
+    })
 }
 
 /// Reads the stream whose key is at position 1, and does not wait.

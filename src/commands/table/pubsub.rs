@@ -3,7 +3,7 @@
 use super::*;
 use crate::commands::pubsub;
 
-const PUBLISHES: Flags = PUBSUB.and(LOADING).and(STALE).and(FAST).and(AFTER_WRITES);
+const PUBLISHES: Flags = PUBSUB.and(LOADING).and(STALE).and(FAST);
 const ASKS: Flags = PUBSUB.and(LOADING).and(STALE);
 
 const fn about(

@@ -7,7 +7,7 @@ use shards::reply::Status;
 use super::dialogue;
 use crate::pubsub::listeners::Message;
 use crate::session::PortKind;
-use crate::session::tests::Rig;
+use crate::session::tests::{Rig, Shuffle};
 
 fn text(output: &[u8]) -> String {
     String::from_utf8_lossy(output).into_owned()
@@ -81,6 +81,64 @@ fn a_message_follows_the_writes_that_were_asked_before_it() {
     rig.feed(&input);
     assert_eq!(rig.pubsub.asked.len(), 2, "reads, and other messages, hold up none");
     assert_eq!(text(&rig.exchange(b"")), "$3\r\nnew\r\n:0\r\n:0\r\n");
+}
+
+#[test]
+fn a_pipeline_goes_on_behind_messages_that_leave_in_order_as_their_writes_are_done() {
+    for seed in 0..50 {
+        let mut rig = Rig::with_seed(PortKind::AnyCore, seed);
+        let mut input = String::new();
+        for number in 0..8 {
+            let pair = format!("SET k{number} 1\r\nPUBLISH c {number}\r\n");
+            input += &if number % 3 == 1 { format!("MULTI\r\n{pair}EXEC\r\n") } else { pair };
+        }
+        rig.feed(input.as_bytes());
+        let replies = rig.engine.run(&rig.requests, rig.now.wall);
+        rig.requests.clear();
+        let mut replies: Vec<_> = replies.into_iter().enumerate().collect();
+        assert_eq!(replies.len(), 8);
+        Shuffle::new(seed).shuffle(&mut replies);
+        let mut is_done = [false; 8];
+        for (number, (reply, value)) in replies {
+            rig.reply(reply, value.as_deref());
+            is_done[number] = true;
+            let due = is_done.iter().take_while(|&&is_done| is_done).count();
+            assert_eq!(rig.pubsub.asked.len(), due, "seed {seed}: {is_done:?}");
+        }
+        for (number, (token, call)) in rig.pubsub.asked.take().into_iter().enumerate() {
+            assert_eq!(call.message, number.to_string(), "seed {seed}");
+            rig.pubsub.asked.push(token, call);
+        }
+        assert_eq!(text(&rig.exchange(b"")).matches("+OK\r\n:0\r\n").count(), 8);
+        assert!(rig.session.outstanding() == 0 && !rig.session.has_waiting_messages());
+    }
+}
+
+#[test]
+fn messages_that_wait_for_a_write_are_bounded_and_leave_behind_the_end_of_input() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    let mut input = b"SET k 1\r\n".to_vec();
+    for _ in 0..10 {
+        encode::request(&mut input, &[b"PUBLISH", b"c", &[0; 300 << 10]]);
+    }
+    rig.feed(&input);
+    assert!(!rig.session.wants_input());
+    rig.session.end_of_input();
+    assert_eq!(text(&rig.exchange(b"")), format!("+OK\r\n{}", ":0\r\n".repeat(4)));
+    assert!(rig.session.is_closing());
+}
+
+#[test]
+fn messages_that_have_waited_are_refused_where_too_many_others_do() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.feed(b"SET k 1\r\nPUBLISH c m\r\nMULTI\r\nPUBLISH c m\r\nEXEC\r\nPING\r\n");
+    rig.pubsub.asked.push(None, crate::pubsub::message(false, b"c", &vec![0; 65 << 20]));
+    for (reply, value) in rig.engine.run(&rig.requests, rig.now.wall) {
+        rig.reply(reply, value.as_deref());
+    }
+    let refused = "-TRYAGAIN overloaded\r\n";
+    let expected = format!("+OK\r\n{refused}+OK\r\n+QUEUED\r\n*1\r\n{refused}+PONG\r\n");
+    assert_eq!((text(&rig.output()), rig.session.outstanding()), (expected, 0));
 }
 
 #[test]

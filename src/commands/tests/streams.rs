@@ -29,3 +29,27 @@ fn who_waits_for_entries_looks_as_soon_as_he_is_told() {
     assert_eq!(rig.waiting.clients.count(), 0);
     assert!(rig.waiting.asked.last().is_some_and(|wait| wait.is_over), "it leaves the line");
 }
+
+#[test]
+fn reads_of_one_stream_that_do_not_wait_are_under_way_together() {
+    for (command, asked) in [
+        ("XREAD COUNT 1 STREAMS s 0", 3),
+        ("xreadgroup GROUP g c streams s >", 3),
+        ("XREAD BLOCK 5 STREAMS s 0", 1),
+        ("XREAD STREAMS s t 0 0", 1),
+        ("XREAD STREAMS s STREAMS 0 0", 1),
+    ] {
+        let mut rig = Rig::new(PortKind::AnyCore);
+        rig.feed(format!("XACK s g 1-1\r\n{command}\r\n{command}\r\n").as_bytes());
+        assert_eq!(rig.requests.requests().len(), asked, "{command}");
+    }
+}
+
+#[test]
+fn writes_that_take_elements_count_as_questions() {
+    for command in ["XREADGROUP GROUP g c STREAMS s >", "LPOP l", "LMOVE l l LEFT RIGHT"] {
+        let mut rig = Rig::new(PortKind::AnyCore);
+        rig.feed(format!("{command}\r\n").repeat(100).as_bytes());
+        assert_eq!(rig.requests.requests().len(), 8, "{command}: each may be a megabyte");
+    }
+}

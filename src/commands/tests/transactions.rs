@@ -7,6 +7,7 @@ use shards::reply::Status;
 
 use super::dialogue;
 use crate::session::PortKind;
+use crate::session::replies::QUESTIONS_MAX;
 use crate::session::tests::Rig;
 
 const DISCARDED: &str = "-EXECABORT_Transaction_discarded_because_of_previous_errors.";
@@ -176,7 +177,7 @@ fn a_transaction_fails_if_a_watched_key_has_changed() {
 }
 
 #[test]
-fn what_follows_a_transaction_waits_for_it() {
+fn what_follows_a_transaction_sees_what_it_did() {
     let mut rig = Rig::new(PortKind::AnyCore);
     let mut input = Vec::new();
     for number in 0..20 {
@@ -193,6 +194,96 @@ fn what_follows_a_transaction_waits_for_it() {
         })
         .collect();
     assert_eq!(text(&rig.exchange(&input)), expected);
+}
+
+#[test]
+fn transactions_of_a_pipeline_are_under_way_together_and_answered_in_order() {
+    for seed in 0..20 {
+        let mut rig = Rig::with_seed(PortKind::AnyCore, seed);
+        let limiter = "MULTI\r\nINCR a\r\nINCR b\r\nEXEC\r\nINCR a\r\n";
+        rig.exchange(limiter.repeat(8).as_bytes());
+        rig.feed(limiter.repeat(200).as_bytes());
+        let asked = rig.requests.requests().len();
+        assert_eq!(asked, 3 * QUESTIONS_MAX - 1, "seed {seed}: as many as there may be");
+        let expected: String = (9..209)
+            .map(|round| {
+                let (first, second) = (2 * round - 1, 2 * round);
+                format!("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:{first}\r\n:{round}\r\n:{second}\r\n")
+            })
+            .collect();
+        assert_eq!(text(&rig.exchange(b"")), expected, "seed {seed}");
+        assert_eq!(rig.session.outstanding(), 0);
+    }
+}
+
+#[test]
+fn a_transaction_that_only_reads_is_a_read() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.command("MSET {k}a 1 {k}b 2");
+    let is_read = |rig: &Rig| -> Vec<bool> {
+        rig.requests.requests().iter().map(|request| request.is_read).collect()
+    };
+    rig.feed(b"MULTI\r\nGET {k}a\r\nTTL {k}a\r\nGET other\r\nEXEC\r\nGET {k}b\r\n");
+    assert_eq!(is_read(&rig), [true; 3]);
+    assert!(text(&rig.exchange(b"")).ends_with("*3\r\n$1\r\n1\r\n:-1\r\n$-1\r\n$1\r\n2\r\n"));
+    rig.feed(b"MULTI\r\nGET {k}a\r\nGET {k}b\r\nEXEC\r\nGET {k}b\r\n");
+    assert_eq!(is_read(&rig), [true], "the last would overtake it while the other key is due");
+    assert!(text(&rig.exchange(b"")).ends_with("*2\r\n$1\r\n1\r\n$1\r\n2\r\n$1\r\n2\r\n"));
+    rig.command("WATCH {k}a");
+    rig.feed(b"MULTI\r\nGET {k}b\r\nEXEC\r\n");
+    assert_eq!(is_read(&rig), [false], "the log decides about expectations");
+    assert!(text(&rig.exchange(b"")).ends_with("*1\r\n$1\r\n2\r\n"));
+    assert!(rig.session.outstanding() == 0 && rig.session.wants_input());
+}
+
+#[test]
+fn a_read_does_not_see_a_transaction_behind_it_and_is_repeated_only_for_its_own_key() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.facts.value_bytes_max = 16 << 20;
+    let long = "v".repeat(2 << 20);
+    rig.request(&[b"SET", b"{k}a", long.as_bytes()]);
+    rig.feed(b"GET {k}a\r\nGET {k}b\r\nMULTI\r\nGET {k}b\r\nSET {k}a new\r\nEXEC\r\n");
+    assert_eq!(rig.requests.requests().len(), 4);
+    let output = text(&rig.exchange(b""));
+    assert!(output.starts_with(&format!("${}\r\n{long}\r\n$-1\r\n+OK", long.len())));
+}
+
+/// Lets a connection get used to short answers, and stores 4 MiB at `long`.
+fn rig_before_long_answers() -> Rig {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.facts.value_bytes_max = 4 << 20;
+    rig.request(&[b"SET", b"long", &vec![b'v'; 4 << 20]]);
+    rig.exchange("MULTI\r\nINCR a\r\nEXEC\r\n".repeat(8).as_bytes());
+    rig
+}
+
+#[test]
+fn transactions_with_long_replies_are_taken_few_at_a_time() {
+    let transaction = "MULTI\r\nGET long\r\nINCR a\r\nEXEC\r\n";
+    let mut rig = rig_before_long_answers();
+    // Nobody could know of these, and they are too much. The connection stays.
+    let output = text(&rig.exchange(transaction.repeat(30).as_bytes()));
+    let (answered, refused) =
+        (output.matches("*2\r\n").count(), output.matches("-UNKNOWN").count());
+    assert!(answered >= 8 && refused > 0 && answered + refused == 30, "{answered}, {refused}");
+    let output = text(&rig.exchange(transaction.repeat(30).as_bytes()));
+    assert_eq!(output.matches("*2\r\n").count(), 30);
+}
+
+#[test]
+fn what_transactions_keep_while_one_of_their_shards_is_late_is_bounded() {
+    let mut rig = rig_before_long_answers();
+    rig.feed("MULTI\r\nGET long\r\nINCR a\r\nEXEC\r\n".repeat(30).as_bytes());
+    let mut replies = rig.engine.run(&rig.requests, rig.now.wall);
+    rig.requests.clear();
+    replies.sort_by_key(|(_, value)| value.as_ref().map_or(0, Vec::len) < 1 << 20);
+    let mut output = Vec::new();
+    for (reply, value) in replies {
+        rig.reply(reply, value.as_deref());
+        output.extend(rig.output());
+    }
+    let output = text(&output);
+    assert_eq!((output.matches("*2\r\n").count(), output.matches("-UNKNOWN").count()), (11, 19));
 }
 
 #[test]
@@ -340,7 +431,9 @@ fn a_transaction_whose_replies_are_too_much_for_its_connection_says_so() {
         rig.request(&[b"SET", key.as_bytes(), &vec![b'v'; 1 << 20]]);
         input += &format!("GET {key}\r\n").repeat(14);
     }
-    let output = text(&rig.exchange((input + "EXEC\r\nPING\r\n").as_bytes()));
-    let end = output.rsplit("+QUEUED\r\n").next().expect("something");
-    assert!(end.starts_with("-UNKNOWN ") && end.ends_with("+PONG\r\n"), "{end:.99}");
+    for (write, error) in [("", "-ERR too much"), ("INCR n\r\n", "-UNKNOWN ")] {
+        let output = text(&rig.exchange(format!("{input}{write}EXEC\r\nPING\r\n").as_bytes()));
+        let end = output.rsplit("+QUEUED\r\n").next().expect("something");
+        assert!(end.starts_with(error) && end.ends_with("+PONG\r\n"), "{end:.99}");
+    }
 }

@@ -13,6 +13,7 @@ use shards::reply::{Replies, Reply, Status, Token};
 use super::{Plan, bulk, expect, get, open_by_hand, set, wait_until};
 use crate::core_loop::Shared;
 use crate::core_loop::corks::{CORK_TIME, CORKED_BYTES_MAX};
+use crate::core_loop::messages::GATHERING_TIME;
 use crate::core_loop::table::ConnectionId;
 use crate::core_loop::turn::FollowUps;
 use crate::net::runtime::on_an_executor;
@@ -61,7 +62,12 @@ impl Stage {
             replies.push(Reply::bare(token, Status::Ok), value.map(str::as_bytes));
             let reply = replies.headers[0];
             let client = state.clients.get_mut(self.id).expect("it is open");
-            client.reply(&reply, &mut replies, &mut state.buffers, &mut state.batch);
+            client.reply(
+                &reply,
+                &mut replies,
+                &mut state.buffers,
+                (&mut state.batch, &mut state.pubsub),
+            );
             if !std::mem::replace(&mut client.is_dirty, true) {
                 state.dirty.push(self.id);
             }
@@ -206,5 +212,33 @@ fn who_waits_for_others_to_catch_up_is_not_corked() {
         stage.receive(&set("a", "v").repeat(2));
         stage.shared.state.borrow_mut().clients.get_mut(stage.id).expect("open").is_listed = true;
         assert_eq!(stage.answer(0, None), OK.len());
+    });
+}
+
+#[test]
+fn messages_are_sent_together_while_more_wait_and_not_for_longer_than_their_time() {
+    on_an_executor(|| async {
+        let mut stage = Stage::new(Durability::Memory);
+        stage.receive(b"SUBSCRIBE c\r\n");
+        stage.end_turn();
+        let take_turn = |count: usize| {
+            let (state, mut follow_ups) =
+                (&mut *stage.shared.state.borrow_mut(), FollowUps::default());
+            for _ in 0..count {
+                state.pubsub.asked.push(None, crate::pubsub::message(false, b"c", b""));
+            }
+            state.call_cores(&mut follow_ups);
+            state.do_duties(&mut follow_ups);
+            let is_sent = std::mem::take(&mut state.dirty) == [stage.id];
+            state.clients.get_mut(stage.id).expect("it is open").is_dirty = false;
+            (is_sent, !state.pubsub.duties.is_empty())
+        };
+        assert_eq!(take_turn(1), (true, false));
+        // No turn has time for a third of these.
+        assert_eq!(take_turn(400_000), (false, true));
+        stage.pass(GATHERING_TIME);
+        assert_eq!(take_turn(0), (true, true));
+        let last = std::iter::repeat_with(|| take_turn(0)).find(|&turn| turn != (false, true));
+        assert_eq!(last, Some((true, false)));
     });
 }

@@ -33,6 +33,7 @@ use shards::command::{Command, HALVINGS_MAX, Operation, part_len_max};
 use shards::ids::{ShardId, Version};
 use shards::reply::{Reply, Status, Token};
 use shards::request::{ReadFrom, RequestBatch};
+use shards::transaction;
 
 use super::core_reads::Place;
 use super::{Aggregate, ReplyQueue, Slot};
@@ -251,14 +252,32 @@ impl ReplyQueue {
         PartialRead { read_from: self.read_from, peek, earlier: 0, is_protected: false }
     }
 
-    /// Sees to it that reads of `key`, or of every key if it is empty, do not see a write that is
-    /// about to be sent.
-    pub(super) fn protect_reads(
+    /// Sees to it that reads do not see a write that is about to be sent.
+    pub(super) fn protect_reads_from(
         &mut self,
         shard: ShardId,
-        key: &[u8],
+        write: &Command<'_>,
         requests: &mut RequestBatch,
     ) {
+        match write.operation {
+            Operation::Transaction { commands } => {
+                for command in transaction::each(commands) {
+                    if !command.operation.is_read() {
+                        self.protect_reads_from(shard, &command, requests);
+                    }
+                }
+            }
+            Operation::Expect { .. } => {}
+            Operation::TakeOver { from, how } if how.removes => {
+                self.protect_reads(shard, write.key, requests);
+                self.protect_reads(shard, from, requests);
+            }
+            _ => self.protect_reads(shard, write.key, requests),
+        }
+    }
+
+    /// The same for reads of `key`, or of every key if it is empty.
+    fn protect_reads(&mut self, shard: ShardId, key: &[u8], requests: &mut RequestBatch) {
         if key.is_empty() {
             // The whole shard, or the one key without bytes, which is as rare.
             for offset in 0..self.slots.len() {

@@ -99,7 +99,8 @@ impl FakeEngine {
             }
             let concerns = |key: &[u8]| {
                 let transaction = match command.operation {
-                    Operation::Transaction { commands } => commands,
+                    Operation::Transaction { commands }
+                    | Operation::ReadTransaction { commands } => commands,
                     _ => b"",
                 };
                 key == command.key || transaction.windows(key.len()).any(|part| part == key)
@@ -398,7 +399,9 @@ impl FakeEngine {
     ) -> Option<(Reply, Option<Vec<u8>>)> {
         let bare = |status| (Reply::bare(token, status), None);
         Some(match command.operation {
-            Operation::Transaction { commands } => self.transact(token, shard, commands, wall),
+            Operation::Transaction { commands } | Operation::ReadTransaction { commands } => {
+                self.transact(token, shard, commands, wall)
+            }
             Operation::Scan { cursor, count } => {
                 let (number, keys) = self.scan(shard, cursor as usize, count as usize);
                 (Reply { number, ..Reply::bare(token, Status::Ok) }, Some(keys))
@@ -495,6 +498,7 @@ fn name(operation: &Operation<'_>) -> &'static str {
         Operation::Publish { .. } => "publish",
         Operation::Set { .. } => "set",
         Operation::Transaction { .. } => "transaction",
+        Operation::ReadTransaction { .. } => "read transaction",
         _ => "other",
     }
 }

@@ -76,7 +76,12 @@ fn a_long_value_is_sent_from_where_the_engine_has_put_it() {
     let [first, second] = replies.headers[..] else { panic!("two replies") };
     let place = replies.value(&first).expect("a value").as_ptr();
     for reply in [second, first] {
-        rig.session.reply(&reply, &mut replies, &mut rig.buffers, &mut rig.requests);
+        rig.session.reply(
+            &reply,
+            &mut replies,
+            &mut rig.buffers,
+            (&mut rig.requests, &mut rig.pubsub),
+        );
     }
     assert!(rig.session.output().as_ptr_range().contains(&place), "the value was copied");
     assert!(rig.session.output() == bulk(&value));

@@ -208,14 +208,49 @@ fn what_has_no_place_in_a_transaction_is_refused() {
         assert!(!is_one(&encoded(&[good, command("", operation)])), "{operation:?}");
     }
     // Each is within the one before: what looks into it must not go as deep.
+    assert!(!is_one(&nested(Operation::Transaction { commands: b"" })));
+    assert!(!is_one(&nested(Operation::ReadTransaction { commands: b"" })));
+    let reads = |commands: &[u8]| {
+        Command::check(&encoded(&[command("", Operation::ReadTransaction { commands })])).is_ok()
+    };
+    let get = command("a", Operation::Get { peek: false });
+    assert!(reads(&encoded(&[get, get])) && !reads(b""));
+    assert!(!reads(&encoded(&[get, good])) && !reads(&encoded(&[expect, get])));
+}
+
+/// Very many of an `empty` transaction, each within the one before.
+fn nested(empty: Operation<'_>) -> Vec<u8> {
     let nested = 300_000;
-    let mut head = Vec::new();
-    command("", Operation::Transaction { commands: b"" }).encode(&mut head);
+    let mut head = encoded(&[command("", empty)]);
     let head_len = head.len();
     let mut bytes = Vec::with_capacity(nested * head_len);
     for depth in (0..nested).rev() {
         head[4..8].copy_from_slice(&((depth * head_len) as u32).to_le_bytes());
         bytes.extend_from_slice(&head);
     }
-    assert!(!is_one(&bytes));
+    bytes
+}
+
+#[test]
+fn reads_together_see_what_a_transaction_sees_and_wait_while_any_key_is_due() {
+    let mut store = Store::new(settings(1 << 20));
+    let brief = Operation::Set {
+        value: b"2",
+        flags: 0,
+        condition: SetCondition::Always,
+        expiry: Expiry::In(Millis(50)),
+        return_old: false,
+    };
+    transact(&mut store, 1, &[command("a", set(b"1")), command("b", brief)]);
+    let reads = ["a", "absent", "b"].map(|key| command(key, Operation::Get { peek: false }));
+    let commands = encoded(&reads);
+    let (stamp, version) = (store.stamp(), Version::new(1, Index(2), 0));
+    let logged = command("", Operation::Transaction { commands: &commands });
+    let expected = store.apply(version, &logged, Answer::Wanted).value.map(<[u8]>::to_vec);
+    let together = command("", Operation::ReadTransaction { commands: &commands });
+    let ReadOutcome::Done(outcome) = store.read(&together, stamp) else { panic!("nothing is due") };
+    assert_eq!((outcome.status, outcome.value), (Status::Ok, expected.as_deref()));
+    let counted = (store.hits(), store.misses());
+    assert!(matches!(store.read(&together, Millis(stamp.0 + 50)), ReadOutcome::Due));
+    assert_eq!((store.hits(), store.misses()), counted, "they are counted when they run again");
 }

@@ -195,6 +195,7 @@ fn outcome(operation: &Operation<'_>, old: Option<&Entry>, next: u64) -> Result<
         | Operation::Stage { .. }
         | Operation::GetPart { .. }
         | Operation::Publish { .. }
+        | Operation::ReadTransaction { .. }
         | Operation::Transaction { .. }
         | Operation::Expect { .. }
         | Operation::TakeOver { .. }
@@ -322,7 +323,12 @@ impl Harness {
             }
         }
         for reply in &headers {
-            self.session.reply(reply, &mut replies, &mut self.buffers, &mut self.requests);
+            self.session.reply(
+                reply,
+                &mut replies,
+                &mut self.buffers,
+                (&mut self.requests, &mut Default::default()),
+            );
         }
     }
 
