@@ -180,6 +180,9 @@ fn find(
         let best = outcome.best().map_or(String::new(), |report| report.render() + "\n");
         print(&(best + &outcome.render()))
     };
+    if html.is_some() && outcome.best().is_none() {
+        tell("html: no page was written, since no trial met the goals");
+    }
     let paged = outcome.best().map_or(Ok(()), |best| write_page(html, best));
     all([printed, write_json(json, to_json), paged, outcome.error.clone().map_or(Ok(()), Err)])?;
     Ok(match (outcome.rate, outcome.bounded_by) {

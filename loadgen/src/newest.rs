@@ -17,6 +17,8 @@ pub(crate) struct Newest {
     zipf: Zipf,
     /// Keys that were there before.
     base: u64,
+    /// The first key that any thread inserts.
+    first: u64,
     index: u64,
     threads: u64,
     /// Inserts of this thread that can be read.
@@ -32,6 +34,7 @@ impl Newest {
         Newest {
             zipf: Zipf::new(base, theta),
             base,
+            first: base,
             index: u64::from(index),
             threads: u64::from(threads),
             known: 0,
@@ -39,8 +42,13 @@ impl Newest {
         }
     }
 
+    /// The same where so many keys behind those that were there are passed over.
+    pub fn behind(self, skipped: u64) -> Newest {
+        Newest { first: self.base + skipped, ..self }
+    }
+
     fn key_of(&self, number: u64) -> u64 {
-        self.base + number * self.threads + self.index
+        self.first + number * self.threads + self.index
     }
 
     /// The next key to insert.
@@ -52,7 +60,7 @@ impl Newest {
 
     /// The insert of a key has ended, one way or the other.
     pub fn settle(&mut self, key: u64) {
-        let number = key.saturating_sub(self.base) / self.threads.max(1);
+        let number = key.saturating_sub(self.first) / self.threads.max(1);
         let place = number.checked_sub(self.known).and_then(|place| usize::try_from(place).ok());
         if let Some(settled) = place.and_then(|place| self.under_way.get_mut(place)) {
             *settled = true;

@@ -173,6 +173,9 @@ pub struct Options {
     pub verify: bool,
     /// What the random numbers start from.
     pub seed: u64,
+    /// How many requests earlier trials of a search have made, at most. Keys are drawn anew by it,
+    /// and inserted behind theirs; which keys are popular stays the same.
+    pub earlier_requests: u64,
     /// How long a connection may owe a reply before it counts as lost; also how long a run goes
     /// on after its end for replies that are still owed.
     pub timeout: Duration,
@@ -227,6 +230,7 @@ impl Options {
             prefill: false,
             verify: false,
             seed: 1,
+            earlier_requests: 0,
             timeout: Duration::from_secs(5),
             interval: Duration::from_secs(1),
             late_after: LATE_AFTER_DEFAULT,

@@ -294,7 +294,10 @@ pub fn search(
         if trials.len() >= search.trials_max as usize || is_stopped(&options) {
             break;
         }
-        let report = match run(at_rate(&options, rate), &mut |_| {}) {
+        let next = at_rate(&options, rate);
+        // With the keys of the trial before, a cache would only be written over.
+        options.earlier_requests += requests_max(&next, rate);
+        let report = match run(next, &mut |_| {}) {
             Ok(report) => report,
             Err(first) if trials.is_empty() => return Err(first),
             // The trial before may have been more than the server could stand.
@@ -311,6 +314,12 @@ pub fn search(
         bisection.judge(trial.verdict);
         progress(&trial);
         trials.push(trial);
+    }
+    let best = trials.iter_mut().rev().find(|trial| trial.verdict == Verdict::Met);
+    if let Some(best) = best.filter(|_| bisection.bounded_by() != BoundedBy::Server) {
+        // Pages and comparisons show nothing but this report.
+        let text = "its search did not find the server's limit: its rate is a lower bound";
+        best.report.warnings.push(text.into());
     }
     Ok(Outcome {
         version: env!("CARGO_PKG_VERSION").into(),
@@ -349,6 +358,12 @@ fn at_rate(options: &Options, rate: f64) -> Options {
         requests: None,
         ..options.clone()
     }
+}
+
+/// More requests than a trial at this rate makes, however they arrive and are shared among threads.
+fn requests_max(trial: &Options, rate: f64) -> u64 {
+    let length = trial.warmup + trial.duration.unwrap_or_default();
+    (2.0 * rate * length.as_secs_f64()) as u64 + 1_000
 }
 
 fn is_stopped(options: &Options) -> bool {

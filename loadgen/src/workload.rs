@@ -72,6 +72,7 @@ pub struct Workload {
     prefers_newest: bool,
     theta: f64,
     key_count: u64,
+    earlier_requests: u64,
     values: Values,
     key_prefix: Vec<u8>,
     protocol: Protocol,
@@ -181,6 +182,7 @@ impl Workload {
                 _ => DEFAULT_THETA,
             },
             key_count: options.keys,
+            earlier_requests: options.earlier_requests,
             values: Values::new(options.value_size),
             key_prefix: prefix.to_vec(),
             protocol,
@@ -195,8 +197,9 @@ impl Workload {
 
     /// As one of several threads draws it.
     pub fn of_thread(mut self, index: u32, threads: u32) -> Workload {
-        self.newest = (self.writes == Writes::Insert)
-            .then(|| Newest::new(self.key_count, self.theta, index, threads));
+        self.newest = (self.writes == Writes::Insert).then(|| {
+            Newest::new(self.key_count, self.theta, index, threads).behind(self.earlier_requests)
+        });
         self
     }
 

@@ -3,11 +3,12 @@
 
 mod servers;
 
-use std::sync::Arc;
+use std::collections::HashSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use loadgen::{BoundedBy, Mode, Options, SearchOptions, Verdict, search};
+use loadgen::{BoundedBy, Mode, Options, SearchOptions, Verdict, Writes, search};
 use servers::{Act, Server, is_probe, options};
 
 /// A server that answers in the trials for which `good` says so and refuses in the others. Each
@@ -57,6 +58,7 @@ fn the_highest_rate_without_a_refusal_is_found_by_doubling_and_bisection() {
     assert_eq!(outcome.trials[2].verdict, Verdict::Missed);
     assert!(outcome.trials[2].missed[0].contains("100.000 % failed"), "{:?}", outcome.trials[2]);
     assert!(outcome.render().contains("2500 op/s meet errors=0"));
+    assert!(!outcome.to_json().expect("a text").contains("its rate is a lower bound"));
     let json: serde_json::Value =
         serde_json::from_str(&outcome.to_json().expect("a text")).expect("JSON");
     assert_eq!((&json["rate"], &json["bounded_by"]), (&2500.0.into(), &"server".into()));
@@ -78,6 +80,29 @@ fn the_search_ends_with_its_trials() {
     let outcome = search(&short(&server), &goals(4), &mut |_| {}).expect("an outcome");
     assert_eq!((outcome.rate, outcome.bounded_by), (Some(8000.0), BoundedBy::Trials));
     assert_eq!(trials.load(Ordering::Relaxed), 4);
+    let compared =
+        loadgen::Report::from_json(&outcome.to_json().expect("a text")).expect("a report");
+    assert!(compared.warnings.iter().any(|text| text.contains("its rate is a lower bound")));
+}
+
+#[test]
+fn no_trial_writes_the_keys_of_the_one_before() {
+    for writes in [Writes::Update, Writes::Insert] {
+        let written = Arc::new(Mutex::new(Vec::new()));
+        let noted = Arc::clone(&written);
+        let server = Server::new(move |arguments| {
+            if is_probe(arguments) {
+                return Act::Say(b"$-1\r\n".to_vec());
+            }
+            noted.lock().expect("a lock").push(arguments[1].clone());
+            Act::Say(b"+OK\r\n".to_vec())
+        });
+        let options = Options { read_share: 0.0, keys: 1_000_000_000, writes, ..short(&server) };
+        search(&options, &goals(3), &mut |_| {}).expect("an outcome");
+        let written = written.lock().expect("a lock");
+        let repeated = written.len() - written.iter().collect::<HashSet<_>>().len();
+        assert!(written.len() > 100 && repeated < 5, "{writes:?}: {repeated} of {}", written.len());
+    }
 }
 
 #[test]

@@ -468,3 +468,20 @@ fn the_report_names_the_trace_in_text_json_and_page() {
     assert_eq!(output.status.code(), Some(2));
     std::fs::remove_dir_all(&folder).expect("a folder");
 }
+
+#[test]
+fn a_replay_whose_server_dies_says_how_much_of_the_trace_is_missing() {
+    let count = AtomicU64::new(0);
+    let server = Server::new(move |arguments| {
+        match is_probe(arguments) || count.fetch_add(1, Ordering::Relaxed) < 50 {
+            true => Act::Say(b"$-1\r\n".to_vec()),
+            false => Act::Ignore,
+        }
+    });
+    let reads: Vec<_> =
+        lines(2_000).into_iter().map(|line| Line { operation: "get", ..line }).collect();
+    let timeout = Duration::from_millis(100);
+    let report = measure(Options { timeout, ..replaying(&server, Mode::Resp, &reads) });
+    let told = |text: &String| text.contains("gave up after") && text.contains("of 2000 requests");
+    assert!(report.warnings.iter().any(told), "{:?}", report.warnings);
+}

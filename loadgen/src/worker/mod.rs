@@ -243,10 +243,11 @@ impl<W: Wire> Worker<W> {
             tells_own_part: options.own_part,
         };
         let division = map.filter(|_| options.track_shards).map(Division::of);
+        let seed = options.seed.wrapping_add(options.earlier_requests);
         let mut worker = Worker {
             division,
-            random: Random::stream(options.seed, 2 * u64::from(share.index)),
-            jitter: Random::stream(options.seed, 2 * u64::from(share.index) + 1),
+            random: Random::stream(seed, 2 * u64::from(share.index)),
+            jitter: Random::stream(seed, 2 * u64::from(share.index) + 1),
             pipeline: options.pipeline() as usize,
             summary: Summary { index: share.index, ..Summary::default() },
             options,
