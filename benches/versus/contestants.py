@@ -49,6 +49,8 @@ class Servers:
         self.generator_flags = []
         # What the load generator is started by, if not by itself.
         self.generator_prefix = []
+        # Whether each address has keys of its own.
+        self.are_apart = False
         # Whether all work for the load so far is done.
         self.is_settled = lambda: True
 
@@ -237,7 +239,7 @@ def coracle(options, protocol="resp-cluster", durability="memory", nodes=3, core
         servers.wait_for("the cluster is ready", lambda: all(is_ready(host) for host in hosts), 60)
         port = CORE_PORT if protocol == "resp-cluster" else ANY_CORE_PORT
         servers.addresses = [f"{host}:{port}" for host in hosts]
-        servers.protocol = protocol
+        servers.protocol, servers.are_apart = protocol, apart
         servers.generator_flags = ["--read-from", read_from]
         yield servers
 

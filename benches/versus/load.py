@@ -10,6 +10,7 @@ import os
 import statistics
 import subprocess
 import sys
+import time
 import types
 
 from contestants import ROOT
@@ -42,11 +43,11 @@ def value_sizes(options):
     return f"{options.value_bytes - more}-{options.value_bytes + more}"
 
 
-def generate(servers, options, *flags, keys=None):
+def generate(servers, options, *flags, keys=None, addresses=None):
     """Runs the load generator against servers to its end."""
     binary = os.environ.get("CORACLE_LOADGEN", os.path.join(ROOT, "target/release/coracle-loadgen"))
     command = [*servers.generator_prefix, binary,
-               "--addr", ",".join(servers.addresses), "--protocol", servers.protocol,
+               "--addr", ",".join(addresses or servers.addresses), "--protocol", servers.protocol,
                "--connections", str(options.connections), "--keys", str(keys or options.keys),
                "--value-size", value_sizes(options), "--quiet", *servers.generator_flags,
                *flags]
@@ -63,8 +64,9 @@ def measure(start, options, *flags):
 
 
 def fill(servers, options, *flags):
-    """Writes every key once."""
-    generate(servers, options, "--prefill", "--requests", "1000", *flags)
+    """Writes every key once, to each of servers that know nothing of each other."""
+    for addresses in [[one] for one in servers.addresses] if servers.are_apart else [None]:
+        generate(servers, options, "--prefill", "--requests", "1000", *flags, addresses=addresses)
 
 
 def measure_filled(servers, options, *flags, warm_up_seconds=WARM_UP_SECONDS):
@@ -74,13 +76,15 @@ def measure_filled(servers, options, *flags, warm_up_seconds=WARM_UP_SECONDS):
     ticks_before = machine_ticks()
     generate(servers, options, *flags, "--duration", f"{options.seconds}s",
              "--warmup", f"{warm_up_seconds}s", "--json", report_file)
+    ended = time.monotonic()
     servers.settle()
+    settle_seconds = time.monotonic() - ended
     cpu = [after - before for before, after in zip(before, servers.cpu_seconds())]
     stolen, ticks = (after - before for before, after in zip(ticks_before, machine_ticks()))
     servers.check_running()
     with open(report_file) as file:
         result = figures(json.load(file), cpu, servers.disk_bytes() - disk_bytes_before)
-    return {**result, "stolen_share": stolen / max(1, ticks)}
+    return {**result, "stolen_share": stolen / max(1, ticks), "settle_seconds": settle_seconds}
 
 
 def machine_ticks():

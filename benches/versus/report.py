@@ -8,7 +8,7 @@ import statistics
 
 SUMMARIZED = ["throughput", "p50_us", "p99_us", "p999_us", "reads_p99_us", "writes_p99_us",
               "server_cpu_us", "busiest_server_cpu_us", "disk_bytes", "loadgen_cpu_us",
-              "late_share", "stolen_share"]
+              "late_share", "stolen_share", "settle_seconds"]
 # The load generator's own part of latencies and the rest, where it was asked to tell them apart.
 PARTS = ["own_p50", "own_p99", "rest_p50", "rest_p99"]
 
@@ -29,6 +29,7 @@ def summarize(operation, results, **more):
             row[name], row[f"{name}_low"], row[f"{name}_high"] = spread(
                 [result[name] for result in turns])
         row["errors"] = sum(result["errors"] for result in turns)
+        row["bounded_turns"] = sum(result["loadgen_is_bottleneck"] for result in turns)
         row["turns"] = turns
         rows.append(row)
     for row in rows:
@@ -78,14 +79,16 @@ def table(columns, rows):
 def operations_table(rows):
     columns = ["operation", "pipeline", "contestant", "ops/s (median)", "spread", "ratio", "p99 ms",
                "server CPU µs/op", "CPU ratio", "CPU over echo", "busiest server CPU µs/op",
-               "disk bytes/op", "loadgen CPU µs/op", "stolen %", "errors"]
+               "disk bytes/op", "loadgen CPU µs/op", "loadgen at its limit", "work left s",
+               "stolen %", "errors"]
     return table(columns, [[
         row["operation"], str(row["pipeline"]), row["contestant"], f"{row['throughput']:,.0f}",
         f"{row['throughput_low']:,.0f} – {row['throughput_high']:,.0f}", ratio(row, "ratio"),
         decimal(row["p99_us"], 1000), decimal(row["server_cpu_us"]), ratio(row, "server_cpu_ratio"),
         ratio(row, "server_cpu_over_echo") if "server_cpu_over_echo" in row else "–",
         decimal(row["busiest_server_cpu_us"]), f"{row['disk_bytes']:,.0f}",
-        decimal(row["loadgen_cpu_us"]), decimal(row["stolen_share"], 0.01),
+        decimal(row["loadgen_cpu_us"]), f"{row['bounded_turns']} of {len(row['turns'])}",
+        decimal(row["settle_seconds"]), decimal(row["stolen_share"], 0.01),
         str(row["errors"])] for row in rows])
 
 
