@@ -71,7 +71,9 @@ pub fn judge(
         let shard = view.shards.get(usize::from(status.shard.0));
         let mut replicas = shard.into_iter().flat_map(|view| &view.replicas);
         let own = replicas.find(|replica| replica.node == collector.config().node.0);
-        reasons.extend(replica_reason(status, own.map_or(0, |replica| replica.lag)));
+        // Nobody lacks what is not committed: thousands of transactions may be under way.
+        let lag = shard.zip(own).map_or(0, |(view, own)| view.commit.saturating_sub(own.matched));
+        reasons.extend(replica_reason(status, lag));
     }
     for shard in (0..placement.shards()).map(ShardId) {
         let wanted = placement.rank(shard, collector.config().node).is_some();

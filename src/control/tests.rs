@@ -56,6 +56,8 @@ struct Script {
     health: BTreeMap<(NodeId, ShardId), Health>,
     unheard: BTreeSet<NodeId>,
     follower_lag: Option<u64>,
+    /// What leaders have committed, if not what they have themselves.
+    leader_commit: Option<Index>,
     is_slow_to_confirm: bool,
 }
 
@@ -89,7 +91,7 @@ fn report(config: &NodeConfig, core: CoreIndex, script: &Script) -> CoreReport {
             role: if leads { Role::Leader } else { Role::Follower },
             health: script.health.get(&(config.node, shard)).copied().unwrap_or_default(),
             leader: view(shard),
-            commit: Index(90),
+            commit: script.leader_commit.filter(|_| leads).unwrap_or(Index(90)),
             applied: Index(90),
             keys: 7,
             bytes: 700,
@@ -400,13 +402,15 @@ fn a_node_that_lacks_entries_by_the_word_of_the_leaders_is_not_ready() {
     let cluster = cluster();
     assert_eq!(cluster.get(2, "/readyz").0, 200);
     locked(&cluster.script).follower_lag = Some(5_000);
+    locked(&cluster.script).leader_commit = Some(Index(5_088));
     let deadline = Instant::now() + DEADLINE;
     let is_told = || cluster.get(2, "/readyz").1.contains("shard 0 lacks 5000 entries");
     while !is_told() {
         assert!(Instant::now() < deadline, "{:?}", cluster.get(2, "/readyz"));
     }
     assert_eq!(cluster.get(2, "/readyz").0, 503);
-    locked(&cluster.script).follower_lag = None;
+    // All of it is still under way.
+    locked(&cluster.script).leader_commit = None;
     while cluster.get(2, "/readyz").0 != 200 {
         assert!(Instant::now() < deadline, "it is ready again");
     }

@@ -192,6 +192,8 @@ pub struct Replica {
     joins: Vec<(NodeId, ReplicaId)>,
     was_voter: bool,
     stable_ticks: u32,
+    /// Ticks in a row at which a learner was sent entries, and had not caught up.
+    learning_ticks: u32,
     /// Ticks since each node of the shard was last heard of, by rank; few when taking office.
     silent_ticks: Vec<u32>,
     long_messages: LongMessages,
@@ -373,6 +375,7 @@ impl Replica {
             joins: Vec::new(),
             was_voter: false,
             stable_ticks: 0,
+            learning_ticks: 0,
             silent_ticks: vec![0; replication],
             long_messages: LongMessages::default(),
             last_at_ticks: [Index(0); KEEPS_UP_TICKS],

@@ -263,12 +263,14 @@ impl Transfers {
         if chunk.offset == 0 {
             self.incoming.insert(chunk.shard, Incoming::new(config, from, chunk));
         }
-        let Some(mut incoming) = self.incoming.remove(&chunk.shard) else {
+        // The rest of a former leader's transfer must not end that of the present one.
+        let is_own = |known: &Incoming| (known.transfer, known.from) == (chunk.transfer, from);
+        let is_known = self.incoming.get(&chunk.shard).is_some_and(is_own);
+        let Some(mut incoming) = is_known.then(|| self.incoming.remove(&chunk.shard)).flatten()
+        else {
             return (refusal, None);
         };
-        let is_next = (incoming.transfer, incoming.from, incoming.received)
-            == (chunk.transfer, from, chunk.offset);
-        if !is_next || !incoming.feed(chunk.bytes) {
+        if incoming.received != chunk.offset || !incoming.feed(chunk.bytes) {
             return (refusal, None);
         }
         let received = incoming.received;
@@ -353,6 +355,9 @@ mod tests {
             let chunk =
                 SnapshotChunk { shard, transfer: 3, to, offset, total: 0, raft: &[], bytes };
             assert_eq!(transfers.receive(&config(), from, &chunk).0.received, offset + 1);
+            let former = SnapshotChunk { transfer: 2, offset: 7, ..chunk };
+            let (refusal, _) = transfers.receive(&config(), from, &former);
+            assert_eq!(refusal.received, SnapshotAck::REFUSED, "and it ends nothing");
             (0..STALL_TICKS).for_each(|_| _ = transfers.tick());
         }
         (0..STALL_TICKS).for_each(|_| _ = transfers.tick());

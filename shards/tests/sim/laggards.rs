@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use shards::command::{Command, Expiry, Operation, SetCondition};
-use shards::contract::{Durability, Role, STUB_BYTES_MIN, WINDOW_BYTES_MIN};
+use shards::contract::{AdminCommand, Durability, Role, STUB_BYTES_MIN, WINDOW_BYTES_MIN};
 use shards::ids::{NodeId, ShardId};
 use shards::reply::{Status, Token};
 use shards::request::RequestBatch;
@@ -58,6 +58,8 @@ pub struct Play {
     pub stage: Stage,
     /// The node that clients write to.
     door: u16,
+    /// Whether they write a sixteenth of a value instead, as a transaction, which is an entry.
+    writes_transactions: bool,
     keys: u32,
     sequence: u32,
     sent_at: BTreeMap<u32, u64>,
@@ -89,7 +91,14 @@ impl Play {
         stage.world.checkers.asked_bytes_max = usize::MAX;
         stage.world.network.bytes_per_second = Some(LINK_MEBIBYTES * MEBIBYTE);
         let keys = (mebibytes * VALUES_PER_MEBIBYTE) as u32;
-        let mut play = Play { stage, door: 1, keys, sequence: 0, sent_at: BTreeMap::new() };
+        let mut play = Play {
+            stage,
+            door: 1,
+            writes_transactions: false,
+            keys,
+            sequence: 0,
+            sent_at: BTreeMap::new(),
+        };
         while play.sequence < keys {
             play.write(Load::Writers(4), 100 * MILLI);
         }
@@ -146,9 +155,15 @@ impl Play {
     fn send(&mut self) {
         self.sequence += 1;
         let (condition, expiry) = (SetCondition::Always, Expiry::Never);
-        let operation =
-            Operation::Set { value: VALUE, flags: 0, condition, expiry, return_old: false };
-        let command = Command { key: &(self.sequence % self.keys).to_le_bytes(), operation };
+        let value = if self.writes_transactions { &VALUE[..VALUE.len() / 16] } else { VALUE };
+        let operation = Operation::Set { value, flags: 0, condition, expiry, return_old: false };
+        let mut command = Command { key: &(self.sequence % self.keys).to_le_bytes(), operation };
+        let mut commands = Vec::new();
+        if self.writes_transactions {
+            command.encode(&mut commands);
+            command =
+                Command { key: b"", operation: Operation::Transaction { commands: &commands } };
+        }
         let token = Token { connection: OUTSIDERS, sequence: self.sequence, part: 0 };
         let mut batch = RequestBatch::default();
         let shard =
@@ -259,6 +274,29 @@ fn a_node_that_has_lost_everything_catches_up_with_one_snapshot_while_much_is_wr
         assert!(play.has_caught_up(), "with {durability:?}");
         assert_eq!(outcome.longer_than(50 * MILLI), 0, "nobody waits for it");
     }
+}
+
+#[test]
+fn a_node_that_has_lost_everything_votes_again_although_clients_keep_it_at_a_distance() {
+    let mut play = Play::new(Durability::Memory, 8);
+    play.writes_transactions = true;
+    play.slow_down(48);
+    play.stage.world.crash(NodeId(3), Loss::Everything);
+    play.stage.pass(50 * MILLI).expect("no violation");
+    play.stage.world.boot(NodeId(3));
+    assert_eq!(play.write(Load::Writers(128), 5 * SECOND).errors, 0);
+    assert!(play.log_bytes(1) > 8 * MEBIBYTE, "it is not behind");
+    assert_eq!(play.stage.role(3), Some(Role::Follower));
+}
+
+#[test]
+fn a_leader_that_stops_hands_over_while_many_transactions_are_under_way() {
+    let mut play = Play::new(Durability::Memory, 8);
+    play.writes_transactions = true;
+    play.write(Load::Writers(1_000), SECOND);
+    play.stage.world.mail(at(1), None, Mail::Admin(AdminCommand::Drain));
+    play.write(Load::Writers(1_000), 500 * MILLI);
+    assert!(play.stage.leads(2) || play.stage.leads(3));
 }
 
 #[test]

@@ -204,7 +204,7 @@ impl Replica {
     }
 
     /// Whether a follower has said anything lately.
-    fn is_heard(&self, id: u64) -> bool {
+    pub(super) fn is_heard(&self, id: u64) -> bool {
         self.rank_of(id).is_some_and(|rank| self.silent_ticks[rank] < ABSENT_TICKS_MIN)
     }
 }

@@ -2,8 +2,10 @@
 //!
 //! Members change one at a time, by simple changes: a restarted node's former replica goes first,
 //! then the new one comes as a learner, and becomes a voter when it has caught up. In between the
-//! group has one voter fewer, and tolerates as much as it did with a dead one. There is no central
-//! balancer: each leader that is not the preferred one hands over by itself.
+//! group has one voter fewer, and tolerates as much as it did with a dead one. So one that clients
+//! keep at a distance becomes a voter too, unless the others would have to wait for it then.
+//!
+//! There is no central balancer: each leader that is not the preferred one hands over by itself.
 
 use raft::ProgressState;
 use raft::eraftpb::{ConfChange, ConfChangeType};
@@ -17,6 +19,8 @@ use crate::ids::{NodeId, ReplicaId, Term};
 pub(super) const CAUGHT_UP_ENTRIES: u64 = 256;
 /// Ticks for which the preferred leader must be caught up before it is handed the shard (2 s).
 const STABLE_TICKS: u32 = 40;
+/// Ticks after which a learner that is sent entries and stays behind is promoted anyway (2 s).
+const LEARNING_TICKS_MAX: u32 = 40;
 /// Ticks between two heartbeats (100 ms): each costs a visit to every replica of an idle core.
 pub(super) const HEARTBEAT_TICKS: u32 = 2;
 /// Heartbeats that a leader sends within an election timeout, at least, if that has so many ticks.
@@ -76,13 +80,28 @@ impl Replica {
         }
         let conf = self.log.conf_state();
         let last = self.raw.raft.raft_log.last_index();
+        let learning_ticks = std::mem::take(&mut self.learning_ticks);
         for &learner in &conf.learners {
+            let is_fed = self.is_heard(learner)
+                && self
+                    .raw
+                    .raft
+                    .prs()
+                    .get(learner)
+                    .is_some_and(|progress| progress.state == ProgressState::Replicate);
+            if is_fed {
+                self.learning_ticks = learning_ticks.saturating_add(1);
+            }
+            // One more than an even number makes no majority larger.
+            let is_overdue = is_fed
+                && learning_ticks >= LEARNING_TICKS_MAX
+                && conf.voters.len().is_multiple_of(2);
             let caught_up = self.raw.raft.prs().get(learner).is_some_and(|progress| {
                 progress.state == ProgressState::Replicate
                     && progress.matched + CAUGHT_UP_ENTRIES >= last
             });
             // One that had everything when its link broke is probed until something is written.
-            if caught_up || self.keeps_up(learner) {
+            if caught_up || is_overdue || self.keeps_up(learner) {
                 self.propose_change(ConfChangeType::AddNode, learner);
                 return;
             }

@@ -315,7 +315,8 @@ impl Replica {
         (is_whole && others_are_well).then_some(damaged)
     }
 
-    /// Whether a follower is heard of, and has what is old.
+    /// Whether a follower is heard of, and has what is old. What is not committed does not count
+    /// against it: transactions are an entry each, and thousands may be under way.
     pub(super) fn keeps_up(&self, id: u64) -> bool {
         let last = self.raw.raft.raft_log.last_index();
         // raft-rs' own mark of activity is cleared in every election timeout, and says little.
@@ -324,7 +325,8 @@ impl Replica {
         is_heard
             && self.raw.raft.prs().get(id).is_some_and(|progress| {
                 let is_served = progress.state == ProgressState::Replicate
-                    && progress.matched + super::CAUGHT_UP_ENTRIES >= last
+                    && progress.matched + super::CAUGHT_UP_ENTRIES
+                        >= self.raw.raft.raft_log.committed
                     && progress.matched >= self.last_at_ticks[0].0;
                 // Whoever lacks nothing is sent nothing, and raft-rs then does not notice that a
                 // link is up again.
