@@ -171,6 +171,12 @@ impl CoreReads {
         self.request_times.borrow().clone()
     }
 
+    /// How many places are not free.
+    #[cfg(test)]
+    pub fn places_taken(&self) -> u32 {
+        self.taken.get()
+    }
+
     /// The connection whose turn it is, if a place is free. It may be gone.
     pub fn call_next(&self) -> Option<u32> {
         let mut waiting = self.waiting.borrow_mut();

@@ -7,7 +7,9 @@
 //!
 //! **Memory.** How long the values are that a client asks for, nobody knows before they are read.
 //! So the more replies a read has in front of it, the less it gets before its turn comes. And that
-//! does not come while the client is behind with what it was sent.
+//! does not come while the client is behind with what it was sent. A read whose turn it is takes
+//! those behind it along, as far as the rests of all come to a megabyte: one by one, each of a deep
+//! pipeline would take a trip of its own.
 //!
 //! **Order.** A read must not see what its connection writes behind it. So before a write of a key
 //! is sent, whoever still reads that key in parts asks for the value whole: the engine keeps the
@@ -19,17 +21,19 @@
 //! meanwhile, also where a later read of the same pipeline saw less.
 //!
 //! Invariants:
-//! - Only the read at the head of the queue gathers, so a connection that asks for many long values
-//!   takes the memory of one, and of the starts of the others: 36 MiB, however many there are.
-//!   Only where it writes those keys behind the reads do they all come whole.
+//! - Only the read at the head of the queue gathers, with its company. So a connection that asks for
+//!   many long values takes the memory of one, and of the starts of the others: 36 MiB, however
+//!   many there are. Only where it writes those keys behind the reads do they all come whole.
+//! - A read behind the head shares a place only until its rest has come. So no head waits for one.
 //! - A long read is forgotten when the engine has answered all it asked for, which may be after its
 //!   own reply.
 
 use std::ops::{ControlFlow, Index, IndexMut};
+use std::rc::Rc;
 
 use ahash::HashMap;
 use proto::limits::OUTPUT_HIGH_WATER_BYTES;
-use shards::command::{Command, HALVINGS_MAX, Operation, part_len_max};
+use shards::command::{Command, HALVINGS_MAX, Operation, WHOLE_BYTES_MAX, part_len_max};
 use shards::ids::{ShardId, Version};
 use shards::reply::{Reply, Status, Token};
 use shards::request::{ReadFrom, RequestBatch};
@@ -105,7 +109,7 @@ pub(super) struct LongRead {
     encoded: Vec<u8>,
     value_start: usize,
     /// The right to ask for more than the first part.
-    place: Option<Place>,
+    place: Option<Rc<Place>>,
     /// The answer with the whole, if it has overtaken that with the first part.
     early_whole: Option<(Reply, Option<Vec<u8>>)>,
 }
@@ -460,7 +464,11 @@ impl ReplyQueue {
         if matches!(asked, Asked::Part(_)) && reply.status == Status::Ok {
             slot.waiting = 0;
             slot.context.render_value_end(&mut encoded);
-            self.output.add(encoded.into());
+            if offset == 0 {
+                return self.output.add(encoded.into());
+            }
+            slot.encoded = self.stash.add(|out| out.extend_from_slice(&encoded));
+            buffers.give(encoded);
         } else {
             buffers.give(encoded);
             self.conclude(offset, reply, value, buffers);
@@ -474,25 +482,23 @@ impl ReplyQueue {
             Progress::Gathering
                 if read.sequence == self.head && self.output.len() < OUTPUT_HIGH_WATER_BYTES =>
             {
-                if read.place.is_none() {
-                    read.place = self.share.enter(self.connection);
+                if read.place.is_some() {
+                    return self.ask_for_parts(index, requests);
                 }
-                if read.place.is_none() {
-                    return;
-                }
-                let missing = read.length + read.value_start + 2 - read.encoded.len();
-                read.encoded.reserve_exact(missing);
-                while self.long_reads[index].under_way_len() < PARTS_UNDER_WAY_MAX {
-                    let read = &mut self.long_reads[index];
-                    let next = read.next_part;
-                    if next >= read.length {
-                        break;
-                    }
-                    read.next_part += part_len_max(read.length);
-                    self.ask(index, Asked::Part(next), requests);
+                let Some(place) = self.share.enter(self.connection).map(Rc::new) else { return };
+                read.place = Some(place.clone());
+                let room_bytes = WHOLE_BYTES_MAX.saturating_sub(read.length - read.received);
+                let is_long = read.length > WHOLE_BYTES_MAX;
+                self.ask_for_parts(index, requests);
+                if !is_long {
+                    self.take_along(&place, room_bytes, requests);
                 }
             }
             Progress::Changed if read.under_way_len() == 0 => {
+                // Nobody waits with a place: for those before it, or for its client.
+                let waits =
+                    read.sequence != self.head || self.output.len() >= OUTPUT_HIGH_WATER_BYTES;
+                read.place.take_if(|_| waits);
                 read.restarts += 1;
                 let is_last = read.restarts > RESTARTS_MAX;
                 let (progress, asked) = match is_last {
@@ -503,6 +509,50 @@ impl ReplyQueue {
                 self.ask(index, asked, requests);
             }
             _ => {}
+        }
+    }
+
+    /// Asks for the next parts of a read that has a place.
+    fn ask_for_parts(&mut self, index: usize, requests: &mut RequestBatch) {
+        let read = &mut self.long_reads[index];
+        let missing = read.length + read.value_start + 2 - read.encoded.len();
+        read.encoded.reserve_exact(missing);
+        while self.long_reads[index].under_way_len() < PARTS_UNDER_WAY_MAX {
+            let read = &mut self.long_reads[index];
+            let next = read.next_part;
+            if next >= read.length {
+                break;
+            }
+            read.next_part += part_len_max(read.length);
+            self.ask(index, Asked::Part(next), requests);
+        }
+    }
+
+    /// Lets the reads behind the head share its place, in order and as far as their rests fit.
+    fn take_along(
+        &mut self,
+        place: &Rc<Place>,
+        mut room_bytes: usize,
+        requests: &mut RequestBatch,
+    ) {
+        for offset in 1..self.slots.len() {
+            if self.slots[offset].aggregate != Aggregate::InParts {
+                continue;
+            }
+            let Some(index) = self.long_reads.find(self.head.wrapping_add(offset as u32)) else {
+                continue;
+            };
+            let read = &mut self.long_reads[index];
+            if read.progress != Progress::Gathering || read.place.is_some() {
+                continue;
+            }
+            let rest_bytes = read.length - read.received;
+            if read.length > WHOLE_BYTES_MAX || rest_bytes > room_bytes {
+                return;
+            }
+            room_bytes -= rest_bytes;
+            read.place = Some(place.clone());
+            self.ask_for_parts(index, requests);
         }
     }
 

@@ -364,3 +364,64 @@ fn a_long_value_that_nobody_wants_to_hear_is_not_read_on() {
     assert_eq!(rig.exchange(input), b"+PONG\r\n");
     assert_eq!(rig.engine.log, ["get start"]);
 }
+
+/// A rig that has asked for 1,000 values of 20 kB, and has the first parts.
+fn rig_amid_deep_pipeline(seed: u64) -> (Rig, Vec<Vec<u8>>) {
+    let mut rig = rig(seed);
+    let values: Vec<_> = (0..10).map(|number| pattern(20_000, number)).collect();
+    for (key, value) in (b'a'..).zip(&values) {
+        rig.request(&[b"SET", &[key], value]);
+    }
+    let reads: Vec<u8> = (b'a'..=b'j').flat_map(|key| request(&[b"GET", &[key]])).collect();
+    rig.feed(&reads.repeat(100));
+    rig.answer();
+    (rig, values)
+}
+
+#[test]
+fn the_rests_of_a_deep_pipeline_come_a_megabyte_at_a_time() {
+    for seed in 0..5 {
+        let (mut rig, values) = rig_amid_deep_pipeline(seed);
+        let (mut output, mut trips) = (rig.output(), 0);
+        while !rig.requests.is_empty() {
+            let replies = rig.engine.run(&rig.requests, rig.now.wall);
+            let bytes: usize = replies.iter().flat_map(|(_, part)| part).map(Vec::len).sum();
+            assert!(bytes <= WHOLE_BYTES_MAX, "seed {seed}: {bytes} bytes at once");
+            rig.answer();
+            output.extend(rig.output());
+            trips += 1;
+        }
+        assert!(trips < 20, "seed {seed}: {trips} trips");
+        assert!(
+            output == values.iter().flat_map(|value| bulk(value)).collect::<Vec<_>>().repeat(100)
+        );
+        assert_eq!(rig.session.connection.replies.buffered_bytes(), 0);
+    }
+}
+
+#[test]
+fn a_read_that_was_taken_along_starts_over_by_itself_and_keeps_no_place_meanwhile() {
+    let core_reads = Rc::new(CoreReads::default());
+    let mut rig = Rig::sharing(PortKind::AnyCore, core_reads.clone());
+    let [old, new] = [1, 2].map(|seed| pattern(20_000, seed));
+    rig.request(&[b"SET", b"a", &old]);
+    rig.request(&[b"SET", b"k", &old]);
+    rig.request(&[b"SET", b"filler", &old[..8_000]]);
+    let mut input = request(&[b"GET", b"filler"]).repeat(600);
+    input.extend([b"a", b"k"].iter().flat_map(|key| request(&[b"GET", *key])));
+    rig.feed(&input);
+    rig.answer();
+    let mut output = rig.output();
+    assert_eq!((rig.requests.requests().len(), core_reads.places_taken()), (2, 1));
+    overwrite(&mut rig, &new);
+    // The second learns of that while it is behind the first.
+    let replies = rig.engine.run(&rig.requests, rig.now.wall);
+    rig.requests.clear();
+    for (reply, part) in replies.into_iter().rev() {
+        rig.reply(reply, part.as_deref());
+    }
+    assert_eq!(core_reads.places_taken(), 0);
+    output.extend(rig.output());
+    output.extend(settle(&mut rig));
+    assert!(output.ends_with(&[bulk(&old), bulk(&new)].concat()));
+}
