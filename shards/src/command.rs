@@ -319,8 +319,8 @@ pub enum Operation<'a> {
         commands: &'a [u8],
     },
     /// Run several reads at one time, and without an entry of the log. The key is empty, and the
-    /// reply is like that of a `Transaction`. It waits while any of the keys is due, and later
-    /// reads of the others may overtake it then.
+    /// reply is like that of a `Transaction`; its number is how many bytes were looked at, about.
+    /// It waits while any of the keys is due, and later reads of the others may overtake it then.
     ReadTransaction {
         /// The reads, encoded one behind the other.
         commands: &'a [u8],

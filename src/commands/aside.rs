@@ -141,6 +141,11 @@ impl Aside {
         self.connection.finish_script(sequence, reply, buffers);
     }
 
+    /// Bytes of the replies that there are so far.
+    pub fn reply_bytes(&self) -> usize {
+        self.connection.replies.buffered_bytes()
+    }
+
     /// Whether the replies were more than a connection may be owed, and are gone.
     pub fn is_overflowed(&self) -> bool {
         self.connection.replies.is_overflowed()

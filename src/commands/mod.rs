@@ -88,6 +88,12 @@ pub fn execute(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>) -> E
             Company::Nothing if streams::reading::is_one_request(spec, arguments) => {
                 Company::Requests
             }
+            Company::Requests
+                if execution.connection.scripts() > 0
+                    && matches!(spec.name, "multi" | "ping" | "echo") =>
+            {
+                Company::All
+            }
             company => company,
         }),
     };

@@ -126,9 +126,11 @@ pub fn runs_as_script(spec: &CommandSpec) -> bool {
 /// nothing.
 #[cold]
 pub(super) fn company(connection: &Connection, spec: Option<&'static CommandSpec>) -> Company {
-    match spec.map(|spec| spec.name).zip(connection.transaction.as_ref()) {
-        Some(("exec", open)) if open.has_scripts => Company::Scripts,
-        _ => Company::Requests,
+    let has_scripts = connection.transaction.as_ref().is_some_and(|open| open.has_scripts);
+    match spec.map(|spec| spec.name) {
+        Some("exec") if has_scripts => Company::Scripts,
+        Some("exec" | "reset" | "quit") => Company::Requests,
+        _ => Company::All,
     }
 }
 

@@ -5,13 +5,16 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use proto::limits::{OUTPUT_HIGH_WATER_BYTES, REQUESTS_IN_FLIGHT_MAX};
+use proto::resp::encode;
+use shards::reply::Status;
 
+use crate::commands::errors;
 use crate::commands::transactions::Transaction;
 use crate::session::clients::{Client, ClientDirectory, ClientSlot};
 use crate::session::context::BufferPool;
 use crate::session::errand::Errand;
 use crate::session::pipelined::Pipelined;
-use crate::session::replies::{CoreReads, ReplyContext, ReplyQueue};
+use crate::session::replies::{CoreReads, ReplyContext, ReplyQueue, has_room_beside};
 
 /// Which kind of listener a connection came in at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +39,8 @@ enum Phase {
 /// Beside what a request may run of what its connection asked before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Company {
+    /// Everything. It asks nothing of the engine.
+    All,
     /// Everything but scripts.
     Requests,
     /// Scripts. It is one.
@@ -120,6 +125,7 @@ impl Connection {
     #[inline]
     pub fn must_wait(&mut self, company: Company) -> bool {
         let barrier = match company {
+            Company::All => Barrier::None,
             Company::Requests if self.scripts == 0 => Barrier::None,
             Company::Requests => Barrier::Scripts,
             Company::Scripts if self.replies.needs_engine() => Barrier::Requests,
@@ -136,10 +142,15 @@ impl Connection {
         self.scripts += 1;
     }
 
-    /// Answers the script whose slot has the number `sequence`.
+    /// Answers the script whose slot has the number `sequence`; with an error, if the connection
+    /// would owe too much otherwise.
     pub fn finish_script(&mut self, sequence: u32, reply: &[u8], buffers: &mut BufferPool) {
         self.scripts -= 1;
-        self.replies.finish_with(sequence, buffers, |out| out.extend_from_slice(reply));
+        let has_room = has_room_beside(self.replies.buffered_bytes(), reply.len());
+        self.replies.finish_with(sequence, buffers, |out| match has_room {
+            true => out.extend_from_slice(reply),
+            false => encode::error(out, errors::of_status(Status::AnswersTooLong).as_bytes()),
+        });
     }
 
     /// Scripts under way.

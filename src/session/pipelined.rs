@@ -6,7 +6,7 @@
 //! and so would all that share the connection (ADR 49).
 //!
 //! Limits: transactions count as questions of the reply queue, and a connection takes no input
-//! while [`MESSAGE_BYTES_MAX`] of messages wait. A connection without either holds nothing here.
+//! while [`KEPT_BYTES_MAX`] wait here. A connection without either holds nothing.
 //!
 //! Invariants:
 //! - Both queues are in the order of the requests, and messages leave in that order.
@@ -23,14 +23,14 @@ use crate::session::connection::Connection;
 use crate::session::context::{BufferPool, SessionContext};
 use crate::session::replies::{ReplyContext, ReplyQueue};
 
-/// Bytes of waiting messages from which a connection takes no more input.
-const MESSAGE_BYTES_MAX: usize = 1 << 20;
+/// Bytes of messages and of parts of replies from which a connection takes no more input.
+const KEPT_BYTES_MAX: usize = 1 << 20;
 
 /// See the module's description.
 #[derive(Debug)]
 pub struct Pipelined {
     commits: VecDeque<Box<Commit>>,
-    /// What they keep of the answers of some of their shards.
+    /// What they keep of answers.
     answer_bytes: usize,
     messages: VecDeque<Waiting>,
     message_bytes: usize,
@@ -60,7 +60,7 @@ impl Pipelined {
 
     /// Whether another request may be taken.
     pub fn has_room(&self) -> bool {
-        self.message_bytes < MESSAGE_BYTES_MAX
+        self.message_bytes + self.answer_bytes < KEPT_BYTES_MAX
             && self.commits.back().is_none_or(|commit| !commit.may_be_overtaken())
     }
 
@@ -143,6 +143,7 @@ impl Connection {
     pub fn add_commit(&mut self, commit: Commit, context: &mut SessionContext<'_>) {
         let pipelined = self.pipelined.get_or_insert_with(|| Pipelined::new(&self.replies));
         let (sequence, bytes) = (commit.sequence(), commit.message_bytes());
+        pipelined.answer_bytes += commit.answer_bytes();
         pipelined.commits.push_back(Box::new(commit));
         if bytes > 0 {
             pipelined.wait(Waiting { sequence, bytes, alone: None });

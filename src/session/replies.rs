@@ -540,16 +540,17 @@ impl ReplyQueue {
     }
 
     /// Answers the transaction that has the number `sequence` with `reply`; or with what `refuse`
-    /// appends, if the connection would owe too much with that and others.
+    /// appends, if the connection would owe too much with that and others. The shards have answered
+    /// with `answered_bytes`, whatever was kept of that.
     pub fn finish_transaction(
         &mut self,
         sequence: u32,
-        reply: &[u8],
+        (reply, answered_bytes): (&[u8], usize),
         buffers: &mut BufferPool,
         refuse: impl FnOnce(&mut Vec<u8>),
     ) {
         let Some(slot) = self.slots.get(sequence.wrapping_sub(self.head) as usize) else { return };
-        self.questions.settle(slot.question_weight, reply.len());
+        self.questions.settle(slot.question_weight, answered_bytes.max(reply.len()));
         match has_room_beside(self.buffered_bytes(), reply.len()) {
             true => self.finish_with(sequence, buffers, |out| out.extend_from_slice(reply)),
             false => self.finish_with(sequence, buffers, refuse),

@@ -96,6 +96,30 @@ fn who_is_told_of_a_change_reads_it_and_long_messages_arrive_whole() {
 }
 
 #[test]
+fn who_is_told_by_a_deep_pipeline_of_transactions_reads_what_they_did() {
+    const ROUNDS: i64 = 500;
+    let cluster = Cluster::start(Shape { cores: 2, ..Shape::default() });
+    let mut listeners = listeners(&cluster, &[7400]);
+    wait_for_listeners(&cluster, 1, 3);
+    let (mut writer, mut reader) = (cluster.resp(1, 7400), cluster.resp(2, 7400));
+    let round = |number| format!("INCR a\r\nMULTI\r\nINCR b\r\nPUBLISH news {number}\r\nEXEC\r\n");
+    writer.send((1..=ROUNDS).map(round).collect::<String>().as_bytes()).expect("sent");
+    for number in 1..=ROUNDS {
+        assert_eq!(next(&mut listeners[2]), number.to_string());
+        reader.send(b"MULTI\r\nGET a\r\nGET b\r\nEXEC\r\n").expect("sent");
+        let replies = [(); 4].map(|()| reader.receive().expect("a reply"));
+        for count in replies[3].array() {
+            assert!(count.text().parse::<i64>().expect("a count") >= number, "{replies:?}");
+        }
+    }
+    for number in 1..=ROUNDS {
+        let replies = [(); 5].map(|()| writer.receive().expect("a reply"));
+        assert_eq!(replies[0], Value::Integer(number));
+        assert_eq!(replies[4].array(), [Value::Integer(number), Value::Integer(3)]);
+    }
+}
+
+#[test]
 fn a_node_that_has_stopped_keeps_nobody_from_publishing_to_the_others() {
     let cluster = Cluster::start(Shape::default());
     let mut listeners = listeners(&cluster, &[7400]);

@@ -261,7 +261,7 @@ impl<'a> Call<'a> {
     }
 
     /// Whether it may note a thousand entries of a stream.
-    pub(crate) fn is_laborious(encoded: &[u8]) -> bool {
+    pub fn is_laborious(encoded: &[u8]) -> bool {
         matches!(encoded, [action, kind, ..] if *kind == Kind::Stream as u8
             && [Action::Deliver as u8, Action::Claim as u8].contains(action))
     }

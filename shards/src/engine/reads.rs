@@ -30,7 +30,7 @@ use std::collections::VecDeque;
 use super::{Origin, Parcel};
 use crate::command::Command;
 use crate::defect::{self, Defect};
-use crate::ids::{Index, Nanos, Term};
+use crate::ids::{Index, Millis, Nanos, Term};
 use crate::store::Ahead;
 
 /// Ticks after which an unconfirmed round is tried again.
@@ -161,6 +161,9 @@ struct Pending {
 /// Confirmed reads that have found their keys due.
 #[derive(Debug)]
 pub struct Due {
+    /// The shard time as of which they ran first. With a later one a read of many keys might find
+    /// another of them due each time.
+    pub running: Millis,
     /// The entry that was proposed with a newer stamp, if one was and is not applied yet.
     pub stamped_by: Option<Index>,
     /// If an entry bars them they need no other: they run as of its stamp.
@@ -358,15 +361,23 @@ impl Reads {
     }
 
     /// Sets a read aside until more is applied.
-    pub fn push_due(&mut self, parcel: &Parcel<'_>, barred_by: Option<(Index, Term)>) {
+    pub fn push_due(
+        &mut self,
+        parcel: &Parcel<'_>,
+        running: Millis,
+        barred_by: Option<(Index, Term)>,
+    ) {
         match self.due.last_mut() {
-            Some(due) if due.stamped_by.is_none() && due.barred_by == barred_by => {
+            Some(due)
+                if due.stamped_by.is_none()
+                    && (due.running, due.barred_by) == (running, barred_by) =>
+            {
                 due.batch.push(parcel);
             }
             _ => {
                 let mut batch = self.spares.pop().unwrap_or_default();
                 batch.push(parcel);
-                self.due.push(Due { stamped_by: None, barred_by, batch });
+                self.due.push(Due { running, stamped_by: None, barred_by, batch });
             }
         }
     }
@@ -484,9 +495,9 @@ mod tests {
     #[test]
     fn reads_are_given_back_in_the_order_in_which_they_came() {
         let mut reads = Reads::new(0);
-        reads.push_due(&read(1, false), None);
+        reads.push_due(&read(1, false), Millis(0), None);
         reads.stamped(Index(5));
-        reads.push_due(&read(2, false), None);
+        reads.push_due(&read(2, false), Millis(0), None);
         reads.push(&read(3, false), Index(0));
         reads.push(&read(4, true), Index(5));
         reads.push(&read(5, true), Index(0));
@@ -497,7 +508,7 @@ mod tests {
     fn a_due_read_is_barred_like_any_other_and_stays_so_out_of_office() {
         for leaves_office in [false, true] {
             let mut reads = Reads::new(0);
-            reads.push_due(&read(1, false), None);
+            reads.push_due(&read(1, false), Millis(0), None);
             reads.bar(Index(5), Term(1));
             if leaves_office {
                 assert!(reads.take_unbarred().is_empty() && reads.take_due(Index(4)).is_empty());
@@ -512,7 +523,7 @@ mod tests {
         for (applied, awaited) in [(4, Some(Index(5))), (5, None)] {
             let mut reads = Reads::new(0);
             assert!(reads.take_due(Index(3)).is_empty());
-            reads.push_due(&read(1, false), None);
+            reads.push_due(&read(1, false), Millis(0), None);
             assert!(reads.wants_stamp());
             reads.stamped(Index(5));
             assert!(!reads.wants_stamp() && reads.take_due(Index(3)).is_empty());

@@ -16,7 +16,8 @@ use crate::placement::Placement;
 use crate::reply::{Status, Token};
 use crate::reply_item::ReplyItem;
 use crate::request::RequestBatch;
-use crate::transaction::together;
+use crate::strings::{PartQuestion, Sought};
+use crate::transaction::{read_together, together};
 use crate::wal::Recovered;
 use crate::wal::tests::config;
 
@@ -146,6 +147,16 @@ fn a_turn_hands_out_a_bounded_amount_however_often_a_value_is_asked_for() {
     let fits = (128 << 20) / VALUE_BYTES;
     assert_eq!(turn(&read, 5_000), [fits, 5_000 - fits, 0]);
     assert_eq!(turn(&read, 1), [1, 0, 0], "the next turn has room again");
+
+    // These look at all of the value, and have short answers.
+    let question =
+        PartQuestion { sought: Sought::Count, range: [0, -1], is_in_bits: false }.encode();
+    let mut commands = Vec::new();
+    let operation = Operation::Examine { question: &question, peek: true };
+    (0..100).for_each(|_| Command { key: b"key", operation }.encode(&mut commands));
+    let reads = Command { key: b"", operation: read_together(&commands).expect("reads") };
+    assert_eq!(turn(&reads, 100), [23, 77, 0]);
+    assert_eq!(turn(&reads, 1), [1, 0, 0]);
 }
 
 #[test]
@@ -334,8 +345,8 @@ fn settle(engines: &mut [Core], now: Now) {
     }
 }
 
-#[test]
-fn the_answer_that_decides_an_entry_gives_its_shard_a_turn_and_the_next_does_not() {
+/// Three cores of as many nodes with one shard, which of them leads it, and their time.
+fn three_cores() -> (Vec<Core>, usize, Now) {
     let (shard, core) = (ShardId(0), CoreIndex(0));
     let placement = Placement::new((1..=3).map(NodeId).collect(), 1).expect("a layout");
     let start = |node: u16| {
@@ -357,6 +368,50 @@ fn the_answer_that_decides_an_entry_gives_its_shard_a_turn_and_the_next_does_not
         settle(&mut engines, now);
     }
     let leader = engines.iter().position(|engine| engine.leads(shard)).expect("a leader");
+    (engines, leader, now)
+}
+
+#[test]
+fn a_read_of_many_keys_that_expire_one_after_the_other_waits_for_one_stamp() {
+    let (mut engines, leader, mut now) = three_cores();
+    let (mut batch, mut commands) = (RequestBatch::default(), Vec::new());
+    for life_ms in 1..=500_u64 {
+        let key = &life_ms.to_le_bytes();
+        let write = Command { key, ..set(b"value", Expiry::In(Millis(life_ms))) };
+        batch.push(ShardId(0), Token::default(), false, &write);
+        Command { key, operation: Operation::Get { peek: true } }.encode(&mut commands);
+    }
+    engines[leader].step(now, Input::Requests(&mut batch), &mut Outputs::default());
+    settle(&mut engines, now);
+    let operation = read_together(&commands).expect("reads");
+    batch.clear();
+    batch.push(ShardId(0), Token::default(), false, &Command { key: b"", operation });
+    let mut outputs: Vec<_> = engines.iter().map(|_| Outputs::default()).collect();
+    engines[leader].step(now, Input::Requests(&mut batch), &mut outputs[leader]);
+    // Each frame takes two milliseconds, in which further keys become due.
+    for _ in 0..10 {
+        now.monotonic.0 += 2_000_000;
+        now.wall.0 += 2;
+        let mut frames = Vec::new();
+        for (engine, outputs) in engines.iter_mut().zip(&mut outputs) {
+            frames.extend(outputs.frames.drain(..).map(|frame| (engine.own, frame)));
+        }
+        for (from, frame) in frames {
+            let to = usize::from(frame.to.node.0) - 1;
+            engines[to].step(now, Input::Frame { from, bytes: &frame.bytes }, &mut outputs[to]);
+        }
+        for (engine, outputs) in engines.iter_mut().zip(&mut outputs) {
+            engine.step(now, Input::EndOfTurn, outputs);
+        }
+    }
+    let statuses: Vec<_> =
+        outputs[leader].replies.headers.iter().map(|reply| reply.status).collect();
+    assert_eq!(statuses, [Status::Ok]);
+}
+
+#[test]
+fn the_answer_that_decides_an_entry_gives_its_shard_a_turn_and_the_next_does_not() {
+    let (shard, (mut engines, leader, now)) = (ShardId(0), three_cores());
     let mut batch = RequestBatch::default();
     batch.push(shard, Token::default(), false, &set(b"value", Expiry::Never));
     engines[leader].step(now, Input::Requests(&mut batch), &mut Outputs::default());

@@ -41,6 +41,9 @@ const REMOVAL_INTERVAL: Nanos = Nanos(4_000_000);
 const READ_BYTES_PER_TURN: usize = 128 << 20;
 /// and to writes, which have run by then. A link takes a little more before it is given up.
 const VALUE_BYTES_PER_TURN: usize = 192 << 20;
+/// Bytes that transactions which only read look at in a turn before the next ones are refused. They
+/// are no entries, so they cannot be left for another turn.
+const LOOKED_AT_BYTES_PER_TURN: u64 = 128 << 20;
 /// Shorter values are not counted: they take little more than the request for them.
 const COUNTED_BYTES_MIN: usize = 128;
 
@@ -50,6 +53,7 @@ pub struct Work {
     units: u64,
     /// Bytes of values that were handed out in this turn.
     value_bytes: usize,
+    looked_at_bytes: u64,
     has_refused: bool,
     has_spare_part: bool,
     /// Shards that were refused in this turn.
@@ -68,6 +72,7 @@ impl Work {
         Work {
             units: 0,
             value_bytes: 0,
+            looked_at_bytes: 0,
             has_refused: false,
             has_spare_part: false,
             hungry: Vec::new(),
@@ -107,9 +112,21 @@ impl Work {
         Ok(())
     }
 
+    /// Whether a read may run. One of several keys does its work before its length is known.
+    #[inline]
+    pub fn may_read(&self, operation: &Operation<'_>) -> bool {
+        !matches!(operation, Operation::ReadTransaction { .. })
+            || self.looked_at_bytes < LOOKED_AT_BYTES_PER_TURN
+    }
+
+    /// Such a read has looked at so many bytes.
+    pub fn note_looked_at(&mut self, bytes: u64) {
+        self.looked_at_bytes += bytes;
+    }
+
     /// The values of a turn have left.
     pub fn forget_values(&mut self) {
-        self.value_bytes = 0;
+        (self.value_bytes, self.looked_at_bytes) = (0, 0);
     }
 
     /// Whether something may be applied. The last of it may exceed the share. A refusal is

@@ -33,6 +33,7 @@ use crate::command::{
 };
 use crate::ids::{Millis, Version};
 use crate::reply::Status;
+use crate::strings::Question;
 use crate::transaction::{self, Answers};
 pub use image::Image;
 use movement::Movement;
@@ -40,6 +41,8 @@ pub use searches::Searches;
 
 /// Bytes of answers after which a transaction reads no more: four times as many as it may return.
 const ANSWERED_BYTES_MAX: usize = 4 * VALUE_BYTES_MAX;
+/// As many bytes as take as long to be looked at as a key takes to be found.
+const LOOKUP_BYTES: usize = 256;
 
 /// What a command works on.
 #[derive(Clone, Copy)]
@@ -244,13 +247,17 @@ impl Store {
     /// Runs the reads of a transaction, unless one of their keys is due.
     #[cold]
     pub(super) fn read_together(&mut self, encoded: &[u8], running: Millis) -> ReadOutcome<'_> {
-        let is_due = |command: Command<'_>| {
-            let entry = self.find(self.hash(command.key), command.key);
-            let deadline = entry.map(|entry| self.entries.deadline(entry));
-            deadline.is_some_and(|deadline| self.stamp.0 < deadline && deadline <= running.0)
-        };
-        if transaction::each(encoded).any(is_due) {
-            return ReadOutcome::Due;
+        let mut looked_at = 0;
+        for command in transaction::each(encoded) {
+            looked_at += LOOKUP_BYTES;
+            let Some(entry) = self.find(self.hash(command.key), command.key) else { continue };
+            if (self.stamp.0 + 1..=running.0).contains(&self.entries.deadline(entry)) {
+                return ReadOutcome::Due;
+            }
+            if let Operation::Examine { question, .. } = command.operation {
+                let length = self.entries.get(entry).value().len();
+                looked_at += Question::decode(question).map_or(0, |asked| asked.bytes_max(length));
+            }
         }
         let (mut searches, mut answers, mut answered) =
             (Searches::default(), Answers::default(), 0);
@@ -268,7 +275,12 @@ impl Store {
             }
         }
         self.parting = answers.into_encoded();
-        ReadOutcome::Done(Outcome { value: Some(&self.parting), ..Outcome::bare(Status::Ok) })
+        let number = (looked_at + answered) as u64 + searches.bytes();
+        ReadOutcome::Done(Outcome {
+            number,
+            value: Some(&self.parting),
+            ..Outcome::bare(Status::Ok)
+        })
     }
 
     /// Carries out a command that is not a transaction.

@@ -592,10 +592,13 @@ fn a_record_longer_than_a_segment_gets_one_of_its_own() {
 
 #[test]
 fn a_new_operation_code_comes_with_a_new_format_of_the_log() {
+    use crate::command::{has_encoded_commands, is_encoded_read};
     let is_known = |code: &u8| {
         let header = [*code, 0, 0, 0, 0, 0, 0, 0];
         let unknown = crate::command::DecodeError::UnknownOperation(*code);
-        crate::command::Command::check(&header) != Err(unknown)
+        // Other reads can be in a log, within a transaction.
+        let is_never_logged = is_encoded_read(&header) && has_encoded_commands(&header);
+        !is_never_logged && crate::command::Command::check(&header) != Err(unknown)
     };
     assert_eq!(
         ((0..=u8::MAX).filter(is_known).count(), super::FORMAT_VERSION),

@@ -410,6 +410,10 @@ impl World {
         if self.workload.is_stopped && !matches!(style, Style::Probe(_)) {
             return;
         }
+        // It may be woken twice, and no session takes a request amid a long value.
+        if client.pending.values().any(|pending| matches!(pending.asked, Asked::FirstPart(_))) {
+            return;
+        }
         let lives = client.at.is_some_and(|at| self.seat(at).is_some());
         if !lives {
             let living = self.living();

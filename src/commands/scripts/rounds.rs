@@ -6,6 +6,7 @@
 //! meanwhile, the round begins anew. So a key that everybody wants costs two trips per round and
 //! not per script. Others may write it faster than that, though. So a line that has lost twice in
 //! a row [claims](CLAIM) the shard, which takes no trip of its own.
+//! Where nothing was written or claimed, one read of all keys confirms them, and no log is written.
 //! Long collections are not read: the copy has [images](super::images) of them.
 //!
 //! Invariants:
@@ -32,7 +33,7 @@ use shards::reply::{Class, Reply, Status, Token};
 use shards::request::ReadFrom;
 use shards::store::Store;
 use shards::transaction::{
-    CLAIM, RELEASE, TRANSACTION_COMMANDS_MAX, answers, together, without_effect,
+    CLAIM, RELEASE, TRANSACTION_COMMANDS_MAX, answers, read_together, together, without_effect,
 };
 
 use super::images::{Images, REMEDIES, Remedy, Wish, has_replica};
@@ -175,6 +176,8 @@ enum Phase {
     Reading,
     /// Images of some of them are on their way.
     Wishing,
+    /// The scripts have written nothing, and their keys should still be as they were read.
+    Confirming { played: Vec<Played>, expected: Vec<Operation<'static>> },
     /// What the scripts did is on its way, and should come to these outcomes.
     Committing { played: Vec<Played>, outcomes: Vec<Status> },
 }
@@ -268,39 +271,63 @@ impl Rounds {
                     self.due.push(shard);
                 }
             }
+            Phase::Confirming { played, expected } => {
+                self.due.push(shard);
+                let answers = answers(value.unwrap_or_default(), Token::default());
+                let found = answers.map(|(answer, _)| as_it_is(&answer));
+                if reply.status == Status::Ok && !found.eq(expected) {
+                    return line.lose();
+                }
+                line.losses = 0;
+                for (job, played) in std::mem::take(&mut line.jobs).into_iter().zip(played) {
+                    match reply.status {
+                        Status::Ok => self.end(job, played.reply, played.calls),
+                        status => self.refuse(job, errors::of_status(status)),
+                    }
+                }
+            }
             Phase::Committing { played, outcomes } => {
                 self.due.push(shard);
                 if reply.status == Status::ConditionFailed {
-                    line.losses += 1;
-                    return line.begin_anew(0);
+                    return line.lose();
                 }
                 line.losses = 0;
-                let jobs = std::mem::take(&mut line.jobs);
-                let answers = answers(value.unwrap_or_default(), Token::default());
-                let statuses: Vec<_> = answers.map(|(answer, _)| answer.status).collect();
-                // Keys that have not become on the shard what they became on the copy.
-                let mut astray = BTreeSet::new();
-                for (job, played) in jobs.into_iter().zip(played) {
-                    let failure = match reply.status {
-                        Status::Ok if job.keys.iter().any(|key| astray.contains(key)) => {
-                            let misled =
-                                if played.has_written() { errors::PARTLY_DONE } else { MISLED };
-                            failure_of(&played, &outcomes, &statuses).or(Some(misled))
-                        }
-                        Status::Ok => failure_of(&played, &outcomes, &statuses),
-                        status if status.class() == Class::Unknown && !played.has_written() => {
-                            Some(errors::of_status(Status::ReadTimeout))
-                        }
-                        status => Some(errors::of_status(status)),
-                    };
-                    let Some(text) = failure else {
-                        self.end(job, played.reply, played.calls);
-                        continue;
-                    };
-                    astray.extend(job.keys.iter().filter(|_| played.has_written()).cloned());
-                    self.refuse(job, text);
-                }
+                let jobs = std::mem::take(&mut line.jobs).into_iter().zip(played);
+                self.end_committed(jobs, &outcomes, reply.status, value.unwrap_or_default());
             }
+        }
+    }
+
+    /// Ends the scripts of a round whose transaction has come to `status` and these answers.
+    fn end_committed(
+        &mut self,
+        jobs: impl Iterator<Item = (Job, Played)>,
+        outcomes: &[Status],
+        status: Status,
+        encoded_answers: &[u8],
+    ) {
+        let answers = answers(encoded_answers, Token::default());
+        let statuses: Vec<_> = answers.map(|(answer, _)| answer.status).collect();
+        // Keys that have not become on the shard what they became on the copy.
+        let mut astray = BTreeSet::new();
+        for (job, played) in jobs {
+            let failure = match status {
+                Status::Ok if job.keys.iter().any(|key| astray.contains(key)) => {
+                    let misled = if played.has_written() { errors::PARTLY_DONE } else { MISLED };
+                    failure_of(&played, outcomes, &statuses).or(Some(misled))
+                }
+                Status::Ok => failure_of(&played, outcomes, &statuses),
+                status if status.class() == Class::Unknown && !played.has_written() => {
+                    Some(errors::of_status(Status::ReadTimeout))
+                }
+                status => Some(errors::of_status(status)),
+            };
+            let Some(text) = failure else {
+                self.end(job, played.reply, played.calls);
+                continue;
+            };
+            astray.extend(job.keys.iter().filter(|_| played.has_written()).cloned());
+            self.refuse(job, text);
         }
     }
 
@@ -366,7 +393,7 @@ impl Line {
         match self.phase {
             Phase::Idle => self.begin(shard, rounds, context),
             Phase::Reading => {}
-            Phase::Wishing | Phase::Committing { .. } => return,
+            Phase::Wishing | Phase::Confirming { .. } | Phase::Committing { .. } => return,
         }
         let is_read = self.found.iter().all(|found| found.reply.is_some());
         if matches!(self.phase, Phase::Reading)
@@ -503,6 +530,12 @@ impl Line {
         false
     }
 
+    /// Others have changed the keys of the round.
+    fn lose(&mut self) {
+        self.losses += 1;
+        self.begin_anew(0);
+    }
+
     /// Ends the round, and puts its scripts back into the line, but for the first `kept` of them.
     fn begin_anew(&mut self, kept: usize) {
         self.phase = Phase::Idle;
@@ -543,6 +576,14 @@ impl Line {
             for (job, played) in self.jobs.drain(..).zip(played) {
                 rounds.end(job, played.reply, played.calls);
             }
+            return;
+        }
+        // A claim needs an entry to end it anyway.
+        if effects.is_empty()
+            && !self.has_claim
+            && let Some(expected) = confirm(shard, &found, context)
+        {
+            self.phase = Phase::Confirming { played, expected };
             return;
         }
         let mut commands = Vec::new();
@@ -607,6 +648,23 @@ impl Line {
 /// What the engine's answers are named by: the shard, and the number of the key.
 fn token(shard: ShardId, part: u32) -> Token {
     Token { connection: ROUNDS, sequence: u32::from(shard.0), part }
+}
+
+/// Asks what all keys are like at one time. Returns what they should be like, unless they are more
+/// than can be asked for.
+fn confirm(
+    shard: ShardId,
+    found: &[Found],
+    context: &mut SessionContext<'_>,
+) -> Option<Vec<Operation<'static>>> {
+    let (mut commands, mut expected) = (Vec::new(), Vec::new());
+    for Found { key, reply, .. } in found {
+        expected.push(as_it_is(reply.as_ref()?));
+        Command { key, operation: Operation::Inspect { peek: true } }.encode(&mut commands);
+    }
+    let command = Command { key: b"", operation: read_together(&commands)? };
+    context.requests.push(shard, token(shard, 0), false, &command);
+    Some(expected)
 }
 
 /// Claims a shard or releases it, and does nothing else.

@@ -240,13 +240,30 @@ fn reading_one_key_takes_one_trip_and_reading_more_confirms_them_together() {
         (
             "return redis.call('MGET', KEYS[1], KEYS[2])",
             &["2", "k", "{k}2"],
-            &["get start", "get start", "transaction"],
+            &["get start", "get start", "read transaction", "other", "other"],
         ),
         ("return redis.call('DEL', KEYS[1])", &["1", "k"], &["get start", "transaction", "other"]),
     ] {
         rig.engine.log.clear();
         assert!(!eval(&mut rig, script, keys).starts_with('-'));
         assert_eq!(rig.engine.log, log, "{script}");
+    }
+}
+
+#[test]
+fn a_script_that_only_reads_several_keys_begins_anew_if_one_has_changed_or_come() {
+    let script = "return redis.call('MGET', KEYS[1], KEYS[2])";
+    for (key, reply) in [("k", "$1\r\n2\r\n$-1"), ("{k}2", "$1\r\n1\r\n$1\r\n1")] {
+        let mut rig = Rig::new(PortKind::AnyCore);
+        rig.command("SET k 1");
+        rig.feed(format!("EVAL \"{script}\" 2 k {{k}}2\r\n").as_bytes());
+        rig.answer();
+        increment(&mut rig, key);
+        assert_eq!(String::from_utf8_lossy(&rig.exchange(b"")), format!("*2\r\n{reply}\r\n"));
+        rig.feed(format!("EVAL \"{script}\" 2 k {{k}}2\r\n").as_bytes());
+        rig.answer();
+        rig.fail_with(Some(Status::NoLeader));
+        assert!(rig.exchange(b"").starts_with(b"-CLUSTERDOWN"), "nobody has confirmed them");
     }
 }
 

@@ -47,9 +47,11 @@ fn reads_of_one_stream_that_do_not_wait_are_under_way_together() {
 
 #[test]
 fn writes_that_take_elements_count_as_questions() {
-    for command in ["XREADGROUP GROUP g c STREAMS s >", "LPOP l", "LMOVE l l LEFT RIGHT"] {
+    for (command, asked) in
+        [("XREADGROUP GROUP g c STREAMS s >", 2), ("LPOP l", 8), ("LMOVE l l LEFT RIGHT", 8)]
+    {
         let mut rig = Rig::new(PortKind::AnyCore);
         rig.feed(format!("{command}\r\n").repeat(100).as_bytes());
-        assert_eq!(rig.requests.requests().len(), 8, "{command}: each may be a megabyte");
+        assert_eq!(rig.requests.requests().len(), asked, "{command}: each may be a megabyte");
     }
 }

@@ -271,6 +271,18 @@ fn transactions_with_long_replies_are_taken_few_at_a_time() {
 }
 
 #[test]
+fn scripts_whose_replies_are_too_much_together_leave_their_connection_open() {
+    let mut rig = rig_before_long_answers();
+    let scripted = "MULTI\r\nEVAL \"return redis.call('GET', KEYS[1])\" 1 long\r\nEXEC\r\n";
+    rig.feed(scripted.repeat(20).as_bytes());
+    while rig.session.scripts() > 0 {
+        rig.answer();
+    }
+    let output = text(&rig.output());
+    assert_eq!((output.matches("*1\r\n").count(), output.matches("-UNKNOWN").count()), (11, 9));
+}
+
+#[test]
 fn what_transactions_keep_while_one_of_their_shards_is_late_is_bounded() {
     let mut rig = rig_before_long_answers();
     rig.feed("MULTI\r\nGET long\r\nINCR a\r\nEXEC\r\n".repeat(30).as_bytes());
@@ -284,6 +296,30 @@ fn what_transactions_keep_while_one_of_their_shards_is_late_is_bounded() {
     }
     let output = text(&output);
     assert_eq!((output.matches("*2\r\n").count(), output.matches("-UNKNOWN").count()), (11, 19));
+    rig.feed("MULTI\r\nGET long\r\nEXEC\r\n".repeat(30).as_bytes());
+    assert_eq!(rig.requests.requests().len(), 1, "an error does not count as a short answer");
+}
+
+#[test]
+fn replies_that_need_no_shard_count_while_their_transaction_waits() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    let mut input = b"MULTI\r\nINCR a\r\n".to_vec();
+    encode::request(&mut input, &[b"ECHO", &[b'e'; 600 << 10]]);
+    input.extend_from_slice(b"EXEC\r\n");
+    rig.feed(&input.repeat(8));
+    assert_eq!(rig.requests.requests().len(), 2);
+    assert_eq!(text(&rig.exchange(b"")).matches("*2\r\n").count(), 8);
+}
+
+#[test]
+fn transactions_with_scripts_share_a_round_and_one_without_waits_for_them() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    let scripted = "MULTI\r\nEVAL \"return redis.call('INCR', KEYS[1])\" 1 k\r\nEXEC\r\nPING\r\n";
+    rig.feed(format!("{}MULTI\r\nINCR k\r\nEXEC\r\n", scripted.repeat(5)).as_bytes());
+    assert_eq!((rig.session.scripts(), rig.requests.requests().len()), (5, 0));
+    let reply = |count| format!("+OK\r\n+QUEUED\r\n*1\r\n:{count}\r\n");
+    let expected: Vec<_> = (1..=6).map(reply).collect();
+    assert_eq!(text(&rig.exchange(b"")), expected.join("+PONG\r\n"));
 }
 
 #[test]

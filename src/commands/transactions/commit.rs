@@ -111,8 +111,8 @@ pub(super) fn begin(
         calls,
         callers: Vec::new(),
         failure: Vec::new(),
-        answer_bytes: 0,
-        is_too_much: false,
+        answer_bytes: aside.reply_bytes(),
+        dropped_bytes: 0,
         aside,
         queued_count,
         version: execution.settings.version,
@@ -135,10 +135,10 @@ pub struct Commit {
     callers: Vec<Token>,
     /// The reply, if it is not made of those to the commands.
     failure: Vec<u8>,
-    /// What the shards have answered so far, in bytes.
+    /// What it keeps of answers so far, in bytes: of shards, and of commands such as ECHO.
     answer_bytes: usize,
-    /// Whether an answer was left out, for which there was no room.
-    is_too_much: bool,
+    /// Answers that were left out, since there was no room for them.
+    dropped_bytes: usize,
     /// Where the commands were run, and wait for what comes of them.
     aside: Aside,
     queued_count: usize,
@@ -161,7 +161,7 @@ impl Commit {
         self.calls.iter().map(|(_, call)| bytes_of(call)).sum()
     }
 
-    /// What it keeps of the shards' answers, in bytes.
+    /// What it keeps of answers, in bytes.
     pub fn answer_bytes(&self) -> usize {
         self.answer_bytes
     }
@@ -220,7 +220,9 @@ impl Commit {
         replies.settle(*shard, self.is_write);
         let answer_bytes = self.answer_bytes + value.map_or(0, <[u8]>::len);
         match reply.status {
-            Status::Ok if !has_room_beside(others_bytes, answer_bytes) => self.is_too_much = true,
+            Status::Ok if !has_room_beside(others_bytes, answer_bytes) => {
+                self.dropped_bytes += answer_bytes - self.answer_bytes;
+            }
             Status::Ok => {
                 self.answer_bytes = answer_bytes;
                 let answers = answers(value.unwrap_or_default(), Token::default());
@@ -255,12 +257,13 @@ impl Commit {
         };
         let refuse = |out: &mut Vec<u8>| encode::error(out, text.as_bytes());
         let mut out = self.failure;
-        if out.is_empty() && (self.is_too_much || self.aside.is_overflowed()) {
+        if out.is_empty() && (self.dropped_bytes > 0 || self.aside.is_overflowed()) {
             refuse(&mut out);
         } else if out.is_empty() {
             encode::array(&mut out, self.queued_count);
             self.aside.take_replies(buffers, &mut out);
         }
-        replies.finish_transaction(self.sequence, &out, buffers, refuse);
+        let answered_bytes = self.answer_bytes + self.dropped_bytes;
+        replies.finish_transaction(self.sequence, (&out, answered_bytes), buffers, refuse);
     }
 }

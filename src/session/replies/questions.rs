@@ -21,6 +21,9 @@ const QUESTIONS_AT_FIRST: u16 = 8;
 pub const QUESTIONS_MAX: usize = 128;
 /// What a question counts for that looks at a whole list, however long that is.
 const SEARCH_WEIGHT: u16 = QUESTIONS_MAX as u16 / 4;
+/// What a delivery of a stream's entries counts for. It cannot be refused once it is answered, and
+/// a consumer that has found nothing for long may find a megabyte with each of the next ones.
+const DELIVERY_WEIGHT: u16 = 4;
 /// See the module's description. In RESP they have up to three times as many bytes.
 const ANSWERS_BYTES: usize = 8 << 20;
 /// See the module's description. Reads of strings come to 36 MiB at most, and are not refused:
@@ -43,6 +46,7 @@ pub(super) fn weight_of(operation: &Operation<'_>, value_bytes_max: usize) -> u1
     const WEIGHT_BYTES: usize = ANSWERS_BYTES / QUESTIONS_MAX;
     match operation {
         Operation::Ask { call, .. } if Call::passes_by_all(call) => SEARCH_WEIGHT,
+        Operation::Change { call } if Call::is_laborious(call) => DELIVERY_WEIGHT,
         Operation::Change { call } => u16::from(Call::takes_elements(call)),
         Operation::Ask { .. }
         | Operation::Transaction { .. }
@@ -74,8 +78,8 @@ pub fn transaction_weight<'a>(
     weights.sum::<usize>().clamp(1, QUESTIONS_MAX) as u16
 }
 
-/// Whether a transaction may be answered with `bytes` where others are `owed` to its connection.
-/// One alone has limits of its own.
+/// Whether a transaction or a script may be answered with `bytes` where others are `owed` to its
+/// connection. One alone has limits of its own.
 pub fn has_room_beside(owed: usize, bytes: usize) -> bool {
     owed < OUTPUT_HIGH_WATER_BYTES || bytes <= SHORT_ANSWER_BYTES || owed + bytes <= OWED_BYTES_MAX
 }

@@ -300,15 +300,14 @@ impl Replica {
         if !self.leads() || self.withholds() {
             return;
         }
-        let mut running = None;
         for due in self.reads.take_due(self.applied.0) {
-            let running = *running.get_or_insert_with(|| self.clock.running(now));
-            self.run_batch(running, &due.batch, due.barred_by, courier);
+            self.run_batch(due.running, &due.batch, due.barred_by, courier);
             self.reads.recycle(due.batch);
             if let Some(index) = due.stamped_by {
                 self.reads.stamped(index);
             }
         }
+        let mut running = None;
         while let Some((batch, barred_by)) = self.reads.next_runnable(self.applied.0) {
             let running = *running.get_or_insert_with(|| self.clock.running(now));
             self.run_batch(running, &batch, barred_by, courier);
@@ -352,11 +351,14 @@ impl Replica {
             courier.fail(self.shard, view, &[parcel.origin], Status::Invalid);
             return;
         };
+        if !courier.work.may_read(&command.operation) {
+            return courier.fail(self.shard, view, &[parcel.origin], Status::Overloaded);
+        }
         match self.store.read_with(lookup, command, running) {
             ReadOutcome::Done(outcome) => {
                 courier.deliver(self.shard, view, parcel.origin, &outcome, &command.operation);
             }
-            ReadOutcome::Due => self.reads.push_due(parcel, barred_by),
+            ReadOutcome::Due => self.reads.push_due(parcel, running, barred_by),
         }
     }
 }

@@ -65,6 +65,10 @@ impl Replica {
         }
         let Ok((command, _)) = Command::decode(parcel.command) else { return false };
         let view = self.view();
+        if !courier.work.may_read(&command.operation) {
+            courier.fail(self.shard, view, &[parcel.origin], Status::Overloaded);
+            return true;
+        }
         self.backlog.note_reader();
         let stamp = self.store.stamp();
         if let ReadOutcome::Done(outcome) = self.store.read(&command, stamp) {
@@ -189,6 +193,10 @@ impl Replica {
                     courier.fail(self.shard, view, &[parcel.origin], Status::Invalid);
                     continue;
                 };
+                if !courier.work.may_read(&command.operation) {
+                    courier.fail(self.shard, view, &[parcel.origin], Status::Overloaded);
+                    continue;
+                }
                 match self.store.read_with(lookup, &command, runnable.running) {
                     ReadOutcome::Done(outcome) => {
                         courier.counts.follower += 1;

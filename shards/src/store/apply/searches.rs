@@ -26,6 +26,11 @@ impl Searches {
         self.bytes += if is_admitted { more } else { 0 };
         is_admitted
     }
+
+    /// What was admitted, in bytes.
+    pub(super) fn bytes(self) -> u64 {
+        self.bytes
+    }
 }
 
 impl Store {
