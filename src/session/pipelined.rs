@@ -10,7 +10,7 @@
 //!
 //! Invariants:
 //! - Both queues are in the order of the requests, and messages leave in that order.
-//! - The first message waits only while the engine owes an answer, with which it is looked at again.
+//! - The first message waits only while an answer is owed, with which it is looked at again.
 
 use std::collections::VecDeque;
 

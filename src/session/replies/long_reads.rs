@@ -21,8 +21,8 @@
 //! meanwhile, also where a later read of the same pipeline saw less.
 //!
 //! Invariants:
-//! - Only the read at the head of the queue gathers, with its company. So a connection that asks for
-//!   many long values takes the memory of one, and of the starts of the others: 36 MiB, however
+//! - Only the read at the head of the queue gathers, with its company. So a connection that asks
+//!   for many long values takes the memory of one, and of the starts of the others: 36 MiB, however
 //!   many there are. Only where it writes those keys behind the reads do they all come whole.
 //! - A read behind the head shares a place only until its rest has come. So no head waits for one.
 //! - A long read is forgotten when the engine has answered all it asked for, which may be after its
