@@ -14,8 +14,8 @@
 //! What it does not do: reach over several shards, which share neither a log nor a time.
 //!
 //! Invariants:
-//! - A transaction is an entry of its own. So each of its commands has an ordinal, and with it a
-//!   version, that nothing else has.
+//! - A transaction in the log is an entry of its own. So each of its commands has an ordinal, and
+//!   with it a version, that nothing else has.
 //! - What it consists of is checked when it is decoded: applying it cannot fail half way.
 
 use std::collections::BTreeMap;

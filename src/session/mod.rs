@@ -9,7 +9,7 @@
 //! get to see it), anything else RESP.
 //!
 //! A request that takes several steps stays in the input until its outcome is known; see
-//! [`errand`].
+//! [`errand`]. Transactions, and messages that wait for writes, do not (`pipelined`).
 //!
 //! Limits: a session takes no input while it has 1,024 requests under way or 1 MiB of replies
 //! unsent, and has to be closed when it owes 64 MiB. An idle session holds no buffers.

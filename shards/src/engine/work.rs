@@ -17,8 +17,9 @@
 //! Followers that have gathered entries which nobody waits for (`replica/backlog.rs`) share one
 //! *spare part* of each turn, so that they do not all apply in the same.
 //!
-//! One thing is refused rather than held back: more values than a turn can hand out. A short
-//! request can ask for the same megabyte a hundred thousand times.
+//! Two things are refused rather than held back: more values than a turn can hand out, and
+//! transactions that only read, once these have looked at as much. A short request can ask for the
+//! same megabyte a hundred thousand times.
 
 use std::collections::VecDeque;
 
