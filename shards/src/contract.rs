@@ -291,6 +291,9 @@ pub enum Event {
     ClockStepped(ShardId, Millis),
     /// Writes have waited for the follower on this node, and do not for a while: it is too slow.
     LeftBehind(ShardId, NodeId),
+    /// A snapshot for this node was given up, since the disk has no room for more log without a
+    /// checkpoint of the shard.
+    SnapshotInterrupted(ShardId, NodeId),
     /// The operator let the shard go on from this core's replica alone, with this epoch.
     Recovered(ShardId, u64),
     /// The operator wanted that, and it was not done.

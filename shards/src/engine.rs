@@ -29,6 +29,7 @@ mod replica;
 mod room;
 mod router;
 mod siblings;
+mod snapshots;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -50,10 +51,10 @@ use self::frames::{Items, Message, Messages, RepliesHeader, RequestsHeader};
 use self::homes::{Home, Member, send_formation};
 use self::journal::{Journal, Waiting};
 use self::outbox::Outbox;
-use self::replica::{Persisting, Replica, SnapshotUse};
+use self::replica::{Persisting, Replica};
 use self::router::{Parked, Router};
 use self::siblings::SiblingReads;
-use self::transfers::{Ended, Transfers};
+use self::transfers::Transfers;
 use self::warming::Warming;
 use self::work::Work;
 use crate::contract::{
@@ -66,7 +67,6 @@ use crate::random::SplitMix;
 use crate::reply::{Reply, Status, Token};
 use crate::reply_item::ReplyItem;
 use crate::request::{ReadFrom, Request, RequestBatch};
-use crate::store::SnapshotProgress;
 use crate::wal::Recovered;
 
 /// Ticks between two announcements of a core's leaderships to nodes without a replica (1 s).
@@ -451,11 +451,7 @@ impl Core {
                     }
                 }
                 Message::SnapshotChunk(chunk) => self.take_chunk(from, &chunk),
-                Message::SnapshotAck(shard, ack) => {
-                    if let Some(ended) = self.transfers.acknowledge(from, shard, ack) {
-                        self.end_transfer(ended);
-                    }
-                }
+                Message::SnapshotAck(shard, ack) => self.take_snapshot_ack(from, shard, ack),
                 Message::Draining => {
                     if !self.draining.contains(&from.node) {
                         self.draining.push(from.node);
@@ -637,64 +633,6 @@ impl Core {
         }
     }
 
-    fn take_chunk(&mut self, from: Address, chunk: &frames::SnapshotChunk<'_>) {
-        let shard = chunk.shard;
-        let is_ours = self.replica_mut(shard).is_some_and(|replica| replica.id() == chunk.to);
-        self.make_room_for_chunk();
-        let (mut ack, arrived) = self.transfers.receive(&self.config, from, chunk);
-        if !is_ours {
-            ack.received = frames::SnapshotAck::REFUSED;
-        } else if let Some(arrived) = arrived {
-            let message = frames::decode_raft(&arrived.raft);
-            let is_sound =
-                message.zip(self.replica_mut(shard)).is_some_and(|(message, replica)| {
-                    replica.receive_snapshot(from.node, message, arrived)
-                });
-            if !is_sound {
-                ack.received = frames::SnapshotAck::REFUSED;
-            }
-            self.mark_dirty(shard);
-        }
-        if let Some(frame) = self.outbox.frame(from, Lane::Turn) {
-            frame.snapshot_ack(shard, ack);
-        }
-    }
-
-    /// Stores that were replaced have to go faster than the next ones come. By ticks alone a node
-    /// that gets snapshots of all its shards would hold most of them twice.
-    fn make_room_for_chunk(&mut self) {
-        for place in 0..self.inhabited.len() {
-            if self.replica_mut(self.inhabited[place]).is_some_and(Replica::free_former_store) {
-                return;
-            }
-        }
-    }
-
-    fn end_transfer(&mut self, ended: Ended) {
-        if let Some(replica) = self.replica_mut(ended.shard) {
-            if ended.is_reading {
-                replica.abandon_snapshot(SnapshotUse::Transfer);
-            }
-            replica.report_snapshot(ended.to, ended.is_done);
-        }
-        self.mark_dirty(ended.shard);
-    }
-
-    fn pump_transfers(&mut self) {
-        let homes = &mut self.homes;
-        let ended = self.transfers.pump(&mut self.outbox, |shard, out, bytes_max| {
-            match homes.get_mut(usize::from(shard.0)) {
-                Some(Some(Home { member: Member::Replica(replica), .. })) => {
-                    replica.snapshot_chunk(SnapshotUse::Transfer, out, bytes_max)
-                }
-                _ => SnapshotProgress::Abandoned,
-            }
-        });
-        for ended in ended {
-            self.end_transfer(ended);
-        }
-    }
-
     fn link_up(&mut self, to: Address, cores: u16) {
         self.outbox.link_up(to, cores);
         self.draining.retain(|&node| node != to.node);
@@ -798,6 +736,9 @@ impl Core {
 
     fn end_turn(&mut self, now: Now, outputs: &mut Outputs) {
         self.tick_when_due(now, outputs);
+        if self.transfers.has_to_finish() {
+            self.finish_snapshots();
+        }
         self.scrub(now, outputs);
         self.stir(outputs);
         self.serve_waiting(outputs);
@@ -825,7 +766,7 @@ impl Core {
         self.outbox.flush(outputs);
         self.work.forget_values();
         let next_tick = self.next_tick.unwrap_or(now.monotonic);
-        outputs.next_deadline = match self.dirty.is_empty() {
+        outputs.next_deadline = match self.dirty.is_empty() && !self.transfers.has_to_finish() {
             true => {
                 let left_over = self.work.next_turn(now.monotonic).unwrap_or(next_tick);
                 left_over.min(next_tick).min(self.scrubber.due)
@@ -836,7 +777,7 @@ impl Core {
 
     fn write_log(&mut self, outputs: &mut Outputs) {
         if std::mem::take(&mut outputs.log_is_due) {
-            self.pump_checkpoint();
+            self.pump_checkpoint(&mut outputs.events);
             outputs.disk.extend(self.journal.next_write(std::mem::take(&mut outputs.written)));
         }
     }

@@ -227,6 +227,9 @@ impl State {
                     self.counters.followers_left_behind += 1;
                     tracing::warn!(%shard, %node, "writes wait no longer for a slow follower");
                 }
+                Event::SnapshotInterrupted(shard, node) => {
+                    tracing::warn!(%shard, %node, "a snapshot begins anew: the disk is nearly full");
+                }
                 Event::Promoted(shard) => {
                     promoted += 1;
                     tracing::debug!(%shard, "has become a voter");

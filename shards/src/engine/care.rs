@@ -227,7 +227,7 @@ impl Core {
         self.with_replica(shard, outputs, |replica, courier| replica.retire(courier));
         let Some(Some(home)) = self.homes.get_mut(usize::from(shard.0)) else { return };
         home.rebuilding_since = found_at.or(home.rebuilding_since);
-        home.start_over(&self.config, shard, &mut self.random);
+        home.start_over(&self.config, shard, &mut self.random, &mut self.transfers.remains);
         if let Some(epoch) = epoch {
             home.hear_of(epoch);
         }

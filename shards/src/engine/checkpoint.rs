@@ -12,6 +12,7 @@ use super::Core;
 use super::homes::{Home, Member};
 use super::journal::CheckpointUnderWay;
 use super::replica::SnapshotUse;
+use crate::contract::Event;
 use crate::store::SnapshotProgress;
 use crate::wal::{ReplicaRecord, Stage};
 
@@ -22,21 +23,28 @@ const AWAITED_SHARE_BYTES_MIN: usize = 1 << 20;
 
 impl Core {
     /// Once per tick: begins a checkpoint if the log has outgrown what the stores hold.
-    pub(super) fn tick_journal(&mut self, store_bytes: u64) {
+    pub(super) fn tick_journal(&mut self, store_bytes: u64, events: &mut Vec<Event>) {
         self.journal.tick(store_bytes, self.config.segment_bytes);
-        self.begin_checkpoints();
+        self.begin_checkpoints(events);
     }
 
-    fn begin_checkpoints(&mut self) {
-        while self.begin_checkpoint().is_some() {}
+    fn begin_checkpoints(&mut self, events: &mut Vec<Event>) {
+        while self.begin_checkpoint(events).is_some() {}
     }
 
     /// Begins the next checkpoint that is due, if its shard can have one.
-    fn begin_checkpoint(&mut self) -> Option<()> {
+    fn begin_checkpoint(&mut self, events: &mut Vec<Event>) -> Option<()> {
         let stores = self.inhabited.iter().filter_map(|&shard| {
             Some((shard, self.homes[usize::from(shard.0)].as_ref()?.store_bytes()))
         });
         let (shard, pace) = self.journal.next_checkpoint(stores)?;
+        // Soon there would be no room for the checkpoint that makes some.
+        if self.journal.is_short_of_room() {
+            for ended in self.transfers.interrupt(shard) {
+                events.push(Event::SnapshotInterrupted(shard, ended.to.node()));
+                self.end_transfer(ended);
+            }
+        }
         let writer = self.journal.writer()?;
         let home = self.homes.get_mut(usize::from(shard.0))?.as_mut()?;
         let head = match &mut home.member {
@@ -53,7 +61,8 @@ impl Core {
                 self.journal.checkpoints.push_back(begun);
             }
             (Member::Replica(replica), None) if replica.formation().is_some() => {
-                // Its snapshot is on its way to another replica: at another time.
+                // Its snapshot is on its way to another replica, or its log is all that is sound of
+                // it. Those behind it wait as well: they could release no segment before it does.
                 return None;
             }
             _ => writer.restate(shard, &record_of(home)),
@@ -63,7 +72,7 @@ impl Core {
 
     /// Adds to the write that begins what checkpoints are to have of it. The next one begins here
     /// as soon as it is due: until the next tick much might be written.
-    pub(super) fn pump_checkpoint(&mut self) {
+    pub(super) fn pump_checkpoint(&mut self, events: &mut Vec<Event>) {
         let Some(writer) = self.journal.writer() else { return };
         let beside_bytes = writer.next_frame_bytes();
         // What a frame leaves of a segment because it does not fit is as good as written.
@@ -71,7 +80,7 @@ impl Core {
         let share_bytes_min =
             if self.journal.is_installing() { AWAITED_SHARE_BYTES_MIN } else { SHARE_BYTES_MIN };
         loop {
-            self.begin_checkpoints();
+            self.begin_checkpoints(events);
             let Some(&under_way) = self.journal.checkpoints.front() else { return };
             let share_bytes = self.journal.pace().factor() as usize * beside_bytes;
             let full_bytes = bytes_max.min(beside_bytes + share_bytes.max(share_bytes_min));

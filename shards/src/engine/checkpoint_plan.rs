@@ -55,13 +55,15 @@ pub struct LogLimits {
     pub free_bytes: u64,
     /// Checkpoints are to end before it is longer than this.
     most_bytes: u64,
+    /// The room that checkpoints of all shards may take, with what is written beside them.
+    pub needed_bytes: u64,
     segment_bytes: u64,
 }
 
 impl LogLimits {
     /// Those of a log whose stores have not been looked at yet.
     pub const NONE: Self =
-        LogLimits { free_bytes: u64::MAX, most_bytes: u64::MAX, segment_bytes: 0 };
+        LogLimits { free_bytes: u64::MAX, most_bytes: u64::MAX, needed_bytes: 0, segment_bytes: 0 };
 
     /// The limits where the stores hold `store_bytes`, on a disk with room for `disk_bytes` of log.
     ///
@@ -71,7 +73,7 @@ impl LogLimits {
     /// log has to be longer than what they leave of it.
     ///
     /// As much room is left behind the deadlines, since a checkpoint may be held up: by a snapshot
-    /// that its shard is sending, or by a restart.
+    /// that its shard is sending, which gives way when no more is left, or by a restart.
     pub fn new(store_bytes: u64, segment_bytes: u64, disk_bytes: u64) -> Self {
         let all_bytes = Pace::Hurried.log_bytes(store_bytes);
         let needed_bytes = all_bytes + SEGMENTS_SPARED * segment_bytes;
@@ -80,7 +82,8 @@ impl LogLimits {
             .min(safe_bytes)
             .max(needed_bytes)
             .max(SEGMENTS_MIN * segment_bytes);
-        LogLimits { free_bytes, most_bytes: safe_bytes.min(free_bytes + all_bytes), segment_bytes }
+        let most_bytes = safe_bytes.min(free_bytes + all_bytes);
+        LogLimits { free_bytes, most_bytes, needed_bytes, segment_bytes }
     }
 }
 

@@ -204,6 +204,14 @@ pub struct SnapshotAck {
 impl SnapshotAck {
     /// The receiver will not take this snapshot.
     pub const REFUSED: u64 = u64::MAX;
+    /// Of no transfer, since none has this number: the receiver is still there, and writes a
+    /// snapshot into its log.
+    pub const INSTALLING: Self = SnapshotAck { transfer: 0, received: 0 };
+
+    /// The one that ends a transfer.
+    pub fn refusing(transfer: u64) -> Self {
+        SnapshotAck { transfer, received: Self::REFUSED }
+    }
 }
 
 /// A frame being built for one destination.

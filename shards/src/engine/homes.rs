@@ -13,6 +13,7 @@ use super::{Core, SplitMix};
 use crate::contract::{CoreConfig, Event, Health, Lane, LeaderView, Now, Outputs};
 use crate::defect::{self, Defect};
 use crate::ids::{Address, Nanos, NodeId, ReplicaId, ShardId};
+use crate::store::Remains;
 use crate::wal::{RecoveredReplica, ReplicaRecord, Stage};
 
 /// A shard's replica on this core, in one of the stages of its life.
@@ -67,15 +68,24 @@ impl Home {
         }
     }
 
-    /// Begins anew, with nothing and under a new id.
+    /// Begins anew, with nothing and under a new id. Its store goes to `remains`.
     pub(super) fn start_over(
         &mut self,
         config: &CoreConfig,
         shard: ShardId,
         random: &mut SplitMix,
+        remains: &mut Remains,
     ) {
         let (heard_epoch, rebuilding_since) = (self.heard_epoch, self.rebuilding_since);
-        *self = Home { heard_epoch, rebuilding_since, ..Home::outsider(config, shard, random) };
+        let anew = Home { heard_epoch, rebuilding_since, ..Home::outsider(config, shard, random) };
+        std::mem::replace(self, anew).leave(remains);
+    }
+
+    /// Ends. Its store goes to `remains`.
+    pub(super) fn leave(self, remains: &mut Remains) {
+        if let Member::Replica(replica) = self.member {
+            remains.add(replica.into_store());
+        }
     }
 
     /// Bytes that its store holds.

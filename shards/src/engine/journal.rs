@@ -211,6 +211,11 @@ impl Journal {
             .then(|| (next.holder.shard, next.pace(begun_bytes + unwritten_bytes)))
     }
 
+    /// Whether the disk has no more room than checkpoints may need.
+    pub fn is_short_of_room(&self) -> bool {
+        self.room_bytes <= self.limits.needed_bytes
+    }
+
     /// The pace that is enough for all checkpoints that have begun.
     pub fn pace(&self) -> Pace {
         self.checkpoints.iter().map(|begun| begun.pace).max().unwrap_or(Pace::Easy)

@@ -153,7 +153,9 @@ impl Core {
         self.with_replica(shard, outputs, |replica, courier| replica.retire(courier));
         let mut home = Home::outsider(&self.config, shard, &mut self.random);
         home.hear_of(formation.epoch);
-        self.homes[usize::from(shard.0)] = Some(home);
+        if let Some(former) = self.homes[usize::from(shard.0)].replace(home) {
+            former.leave(&mut self.transfers.remains);
+        }
         self.forget_leaders(shard, outputs);
         outputs.events.push(Event::Joining(shard));
     }

@@ -61,7 +61,7 @@ impl Core {
         }
         let store_bytes = self.store_bytes();
         self.pace_scrubbing(store_bytes);
-        self.tick_journal(store_bytes);
+        self.tick_journal(store_bytes, &mut outputs.events);
         self.router.tick(&self.outbox, &mut self.verdicts);
         self.router.expire(now.monotonic, &mut self.verdicts);
         self.siblings.expire(now.monotonic, &mut self.verdicts);
@@ -97,6 +97,9 @@ impl Core {
             }
             Member::Replica(replica) => {
                 replica.allow_snapshots(self.transfers.has_room());
+                if replica.is_installing() {
+                    self.tell_installing(shard);
+                }
                 self.with_replica(shard, outputs, |replica, courier| {
                     replica.tick(now, avoid, courier);
                 });
@@ -124,7 +127,7 @@ impl Core {
         if is_forsaken {
             // Whoever had the shard has lost its memory too, perhaps. This replica starts over as
             // if its node had restarted, under a new id, so that the shard can be formed anew.
-            home.start_over(&self.config, shard, &mut self.random);
+            home.start_over(&self.config, shard, &mut self.random, &mut self.transfers.remains);
             self.forget_leaders(shard, outputs);
         } else {
             self.mark_dirty(shard);

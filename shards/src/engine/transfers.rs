@@ -3,20 +3,23 @@
 //! A snapshot shows the applied index of the moment when raft-rs decided to send it. It is read
 //! from the store as its chunks leave, with a window of unacknowledged bytes that sets the pace.
 //! The receiver builds the store from the chunks as they arrive, in order; a gap, a stall or a lost
-//! link ends the transfer, and raft-rs tries again.
+//! link ends the transfer, and raft-rs tries again. Neither to finish a store nor to give it up
+//! takes a long turn: ten million keys would take as long as an election timeout.
 //!
 //! A core sends two long snapshots at a time, or many short ones; raft-rs asks for further ones
 //! with each heartbeat. The two go to different cores: a receiver holds each beside the store that
-//! it will replace, and the sooner one has arrived, the less was written meanwhile.
+//! it will replace, and the sooner one has arrived, the less was written meanwhile. Shards take
+//! turns with long ones: one that is written too fast to be caught up with asks for the next at the
+//! end of each, and would be the first every time.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::frames::{SnapshotAck, SnapshotChunk};
 use super::outbox::Outbox;
 use super::replica::SnapshotOpening;
 use crate::contract::{CoreConfig, Lane};
 use crate::ids::{Address, Formation, ReplicaId, ShardId};
-use crate::store::{Restorer, SnapshotProgress, Store, StoreSettings};
+use crate::store::{Remains, Restorer, SnapshotProgress, Store, StoreSettings};
 
 /// Outgoing snapshots of one core at a time, however short they are.
 const OUTGOING_MAX: usize = 32;
@@ -28,6 +31,10 @@ const WINDOW_BYTES: u64 = 1 << 20;
 const ALL_WINDOWS_BYTES: u64 = 2 * WINDOW_BYTES;
 /// Ticks without progress after which a transfer is given up (5 s).
 const STALL_TICKS: u32 = 100;
+/// Keys for which a turn finishes stores that have arrived, about.
+const FINISHED_KEYS_MAX: usize = 32 << 10;
+/// Ticks within which every shard that has a snapshot to send has asked: two heartbeats and more.
+const ASKING_TICKS: u32 = 5;
 
 #[derive(Debug)]
 struct Outgoing {
@@ -61,6 +68,16 @@ struct Incoming {
     /// The opening and the store that the bytes so far come to.
     opening: SnapshotOpening,
     restorer: Restorer,
+    /// The Raft message that goes with it, once the last chunk has come.
+    raft: Option<Vec<u8>>,
+    idle_ticks: u32,
+}
+
+/// The shards that have sent a long snapshot to a core, since the last time that none wanted to.
+#[derive(Debug, Default)]
+struct Round {
+    served: BTreeSet<ShardId>,
+    /// Ticks for which another might have begun.
     idle_ticks: u32,
 }
 
@@ -88,12 +105,28 @@ pub struct Arrived {
     pub store: Store,
 }
 
+/// An incoming transfer whose last chunk is to be acknowledged now.
+#[derive(Debug)]
+pub struct Finished {
+    /// Whose snapshot.
+    pub shard: ShardId,
+    /// From whom.
+    pub from: Address,
+    /// What to say if it is taken.
+    pub ack: SnapshotAck,
+    /// The snapshot, if it is sound.
+    pub arrived: Option<Arrived>,
+}
+
 /// All transfers of a core.
 #[derive(Debug)]
 pub struct Transfers {
     next: u64,
     outgoing: VecDeque<Outgoing>,
     incoming: BTreeMap<ShardId, Incoming>,
+    rounds: BTreeMap<Address, Round>,
+    /// What came in vain, and the stores of replicas that have begun anew.
+    pub remains: Remains,
     /// Memory for a chunk.
     scratch: Vec<u8>,
 }
@@ -106,6 +139,8 @@ impl Transfers {
             next: first >> 1,
             outgoing: VecDeque::new(),
             incoming: BTreeMap::new(),
+            rounds: BTreeMap::new(),
+            remains: Remains::default(),
             scratch: Vec::new(),
         }
     }
@@ -121,8 +156,13 @@ impl Transfers {
         self.outgoing.len() < OUTGOING_MAX && windows_bytes < ALL_WINDOWS_BYTES
     }
 
-    /// Whether one may be sent to this core.
-    pub fn has_room_for(&self, to: Address) -> bool {
+    /// Whether one of this shard may be sent to this core.
+    pub fn may_start(&self, shard: ShardId, to: Address) -> bool {
+        let is_served = self.rounds.get(&to).is_some_and(|round| round.served.contains(&shard));
+        !is_served && self.has_room_for(to)
+    }
+
+    fn has_room_for(&self, to: Address) -> bool {
         let mut long =
             self.outgoing.iter().filter(|transfer| transfer.window_bytes == WINDOW_BYTES);
         self.has_room() && !long.any(|transfer| transfer.address == to)
@@ -139,6 +179,11 @@ impl Transfers {
         opening: Vec<u8>,
         store_bytes: u64,
     ) {
+        if store_bytes >= WINDOW_BYTES {
+            let round = self.rounds.entry(address).or_default();
+            round.served.insert(shard);
+            round.idle_ticks = 0;
+        }
         self.next += 1;
         self.outgoing.push_back(Outgoing {
             transfer: self.next,
@@ -221,68 +266,88 @@ impl Transfers {
     /// Counts a tick; returns transfers that are given up because nothing moves.
     pub fn tick(&mut self) -> Vec<Ended> {
         // A sender says nothing when it gives up, and may never send another.
-        self.incoming.retain(|_, incoming| {
-            incoming.idle_ticks += 1;
-            incoming.idle_ticks < 2 * STALL_TICKS
+        self.incoming.values_mut().for_each(|incoming| incoming.idle_ticks += 1);
+        self.discard(|_, incoming| incoming.idle_ticks >= 2 * STALL_TICKS);
+        self.remains.free_some();
+        let mut rounds = std::mem::take(&mut self.rounds);
+        rounds.retain(|&to, round| {
+            round.idle_ticks += u32::from(self.has_room_for(to));
+            round.idle_ticks < ASKING_TICKS
         });
-        let mut ended = Vec::new();
-        self.outgoing.retain_mut(|transfer| {
-            transfer.idle_ticks += 1;
-            let goes_on = transfer.idle_ticks < STALL_TICKS;
-            if !goes_on {
-                ended.push(transfer.ended(false));
-            }
-            goes_on
-        });
-        ended
+        self.rounds = rounds;
+        self.outgoing.iter_mut().for_each(|transfer| transfer.idle_ticks += 1);
+        self.give_up(|transfer| transfer.idle_ticks >= STALL_TICKS)
     }
 
     /// A link is gone; returns the transfers that ended with it.
     pub fn link_down(&mut self, address: Address) -> Vec<Ended> {
-        self.incoming.retain(|_, incoming| incoming.from != address);
-        let mut ended = Vec::new();
-        self.outgoing.retain(|transfer| {
-            let goes_on = transfer.address != address;
-            if !goes_on {
-                ended.push(transfer.ended(false));
-            }
-            goes_on
-        });
+        self.discard(|_, incoming| incoming.from == address);
+        self.rounds.remove(&address);
+        self.give_up(|transfer| transfer.address == address)
+    }
+
+    /// The store of a shard is needed for something else; returns the transfer that was reading it.
+    pub fn interrupt(&mut self, shard: ShardId) -> Vec<Ended> {
+        self.give_up(|transfer| transfer.shard == shard && !transfer.is_read)
+    }
+
+    fn give_up(&mut self, is_meant: impl Fn(&Outgoing) -> bool) -> Vec<Ended> {
+        let meant = self.outgoing.iter().filter(|transfer| is_meant(transfer));
+        let ended = meant.map(|transfer| transfer.ended(false)).collect();
+        self.outgoing.retain(|transfer| !is_meant(transfer));
         ended
     }
 
-    /// Takes a chunk. Returns what to acknowledge, and the snapshot if this was its last piece
-    /// (which is acknowledged when it proved sound).
+    fn discard(&mut self, is_meant: impl Fn(ShardId, &Incoming) -> bool) {
+        let meant = self.incoming.extract_if(.., |&shard, incoming| is_meant(shard, incoming));
+        meant.for_each(|(_, incoming)| self.remains.add_unfinished(incoming.restorer));
+    }
+
+    /// Takes a chunk, and returns what to acknowledge. The last is acknowledged when it is
+    /// [finished](Self::finish_some).
     pub fn receive(
         &mut self,
         config: &CoreConfig,
         from: Address,
         chunk: &SnapshotChunk<'_>,
-    ) -> (SnapshotAck, Option<Arrived>) {
-        let refusal = SnapshotAck { transfer: chunk.transfer, received: SnapshotAck::REFUSED };
+    ) -> Option<SnapshotAck> {
+        let refusal = SnapshotAck::refusing(chunk.transfer);
         if chunk.offset == 0 {
+            self.discard(|shard, _| shard == chunk.shard);
             self.incoming.insert(chunk.shard, Incoming::new(config, from, chunk));
         }
         // The rest of a former leader's transfer must not end that of the present one.
-        let is_own = |known: &Incoming| (known.transfer, known.from) == (chunk.transfer, from);
-        let is_known = self.incoming.get(&chunk.shard).is_some_and(is_own);
-        let Some(mut incoming) = is_known.then(|| self.incoming.remove(&chunk.shard)).flatten()
-        else {
-            return (refusal, None);
+        let is_own = |known: &&mut Incoming| (known.transfer, known.from) == (chunk.transfer, from);
+        let Some(incoming) = self.incoming.get_mut(&chunk.shard).filter(is_own) else {
+            return Some(refusal);
         };
-        if incoming.received != chunk.offset || !incoming.feed(chunk.bytes) {
-            return (refusal, None);
+        let follows = incoming.received == chunk.offset && incoming.raft.is_none();
+        if !follows || !incoming.feed(chunk.bytes) || ![0, incoming.received].contains(&chunk.total)
+        {
+            self.discard(|shard, _| shard == chunk.shard);
+            return Some(refusal);
         }
-        let received = incoming.received;
-        let ack = SnapshotAck { transfer: chunk.transfer, received };
-        if chunk.total == 0 {
-            self.incoming.insert(chunk.shard, incoming);
-            return (ack, None);
-        }
-        match incoming.finish(chunk.raft) {
-            Some(arrived) if chunk.total == received => (ack, Some(arrived)),
-            _ => (refusal, None),
-        }
+        incoming.raft = (chunk.total != 0).then(|| chunk.raft.to_vec());
+        incoming.raft.is_none().then_some(incoming.ack())
+    }
+
+    /// Whether a snapshot has arrived whole, and is not finished.
+    #[inline]
+    pub fn has_to_finish(&self) -> bool {
+        self.incoming.values().any(|incoming| incoming.raft.is_some())
+    }
+
+    /// Does a turn's share for those. Returns the ones that are done with it.
+    pub fn finish_some(&mut self) -> Vec<Finished> {
+        let mut budget = FINISHED_KEYS_MAX;
+        let done = self.incoming.extract_if(.., |_, incoming| {
+            incoming.raft.is_some() && incoming.restorer.prepare(&mut budget)
+        });
+        let finish = |(shard, incoming): (ShardId, Incoming)| {
+            let (from, ack) = (incoming.from, incoming.ack());
+            Finished { shard, from, ack, arrived: incoming.finish() }
+        };
+        done.map(finish).collect()
     }
 }
 
@@ -297,6 +362,7 @@ impl Incoming {
             received: 0,
             opening: SnapshotOpening::default(),
             restorer: Restorer::new(StoreSettings::of(config)),
+            raft: None,
             idle_ticks: 0,
         }
     }
@@ -312,9 +378,13 @@ impl Incoming {
             && self.received <= 2 * self.restorer.accounted_bytes().unwrap_or(0) + ALLOWANCE_BYTES
     }
 
-    fn finish(self, raft: &[u8]) -> Option<Arrived> {
+    fn ack(&self) -> SnapshotAck {
+        SnapshotAck { transfer: self.transfer, received: self.received }
+    }
+
+    fn finish(self) -> Option<Arrived> {
         Some(Arrived {
-            raft: raft.to_vec(),
+            raft: self.raft?,
             formation: self.opening.finish()?,
             store: self.restorer.finish().ok()?,
         })
@@ -354,24 +424,26 @@ mod tests {
             let (shard, to, bytes) = (ShardId(0), ReplicaId(1), &[0]);
             let chunk =
                 SnapshotChunk { shard, transfer: 3, to, offset, total: 0, raft: &[], bytes };
-            assert_eq!(transfers.receive(&config(), from, &chunk).0.received, offset + 1);
+            let ack = transfers.receive(&config(), from, &chunk);
+            assert_eq!(ack, Some(SnapshotAck { transfer: 3, received: offset + 1 }));
             let former = SnapshotChunk { transfer: 2, offset: 7, ..chunk };
-            let (refusal, _) = transfers.receive(&config(), from, &former);
-            assert_eq!(refusal.received, SnapshotAck::REFUSED, "and it ends nothing");
+            let refusal = transfers.receive(&config(), from, &former);
+            assert_eq!(refusal, Some(SnapshotAck::refusing(2)), "and it ends nothing");
             (0..STALL_TICKS).for_each(|_| _ = transfers.tick());
         }
         (0..STALL_TICKS).for_each(|_| _ = transfers.tick());
         assert_eq!(transfers.len(), 0);
     }
 
-    #[test]
-    fn a_shard_whose_limit_was_raised_is_taken_over_all_the_same() {
-        let config = CoreConfig { shard_bytes_max: 1 << 20, ..config() };
-        let raised = StoreSettings { bytes_max: 64 << 20, ..StoreSettings::of(&config) };
+    const SENDER: Address = Address { node: NodeId(2), core: CoreIndex(0) };
+
+    /// A store with so many values of so many bytes, and a core that has got all chunks of it.
+    fn sent(config: &CoreConfig, keys: u64, value_bytes: usize) -> (Store, Transfers) {
+        let raised = StoreSettings { bytes_max: 64 << 20, ..StoreSettings::of(config) };
         let mut store = Store::new(raised);
-        for number in 1..=10_000_u64 {
+        for number in 1..=keys {
             let operation = Operation::Set {
-                value: &[7; 1_000],
+                value: &vec![7; value_bytes],
                 flags: 0,
                 condition: SetCondition::Always,
                 expiry: Expiry::Never,
@@ -382,9 +454,7 @@ mod tests {
         }
         let mut bytes: Vec<u8> = [1_u64, 1, 9].iter().flat_map(|word| word.to_le_bytes()).collect();
         store.snapshot(&mut bytes);
-        let from = Address { node: NodeId(2), core: CoreIndex(0) };
         let mut transfers = Transfers::new(5);
-        let mut arrived = None;
         for (part, number) in bytes.chunks(CHUNK_BYTES).zip(0..) {
             let offset = number * CHUNK_BYTES as u64;
             let received = offset + part.len() as u64;
@@ -398,10 +468,38 @@ mod tests {
                 raft: &[],
                 bytes: part,
             };
-            let (ack, whole) = transfers.receive(&config, from, &chunk);
-            assert_eq!(ack.received, received);
-            arrived = whole;
+            let ack = transfers.receive(config, SENDER, &chunk);
+            assert_eq!(ack.map(|ack| ack.received), (!is_last).then_some(received));
         }
-        assert_eq!(arrived.expect("a whole snapshot").store.digest(), store.digest());
+        (store, transfers)
+    }
+
+    fn digest_of(finished: Option<Finished>) -> Option<u64> {
+        Some(finished?.arrived?.store.digest())
+    }
+
+    #[test]
+    fn a_shard_whose_limit_was_raised_is_taken_over_all_the_same() {
+        let config = CoreConfig { shard_bytes_max: 1 << 20, ..config() };
+        let (store, mut transfers) = sent(&config, 10_000, 1_000);
+        assert_eq!(digest_of(transfers.finish_some().pop()), Some(store.digest()));
+    }
+
+    #[test]
+    fn a_store_with_many_keys_is_finished_in_several_turns() {
+        let (store, mut transfers) = sent(&config(), 7 * FINISHED_KEYS_MAX as u64 / 2, 1);
+        for _ in 0..3 {
+            assert!(transfers.finish_some().is_empty() && transfers.has_to_finish());
+        }
+        assert_eq!(digest_of(transfers.finish_some().pop()), Some(store.digest()));
+        assert!(!transfers.has_to_finish());
+    }
+
+    #[test]
+    fn a_store_that_came_in_vain_is_freed_in_several_ticks() {
+        let (_, mut transfers) = sent(&config(), 100_000, 64);
+        transfers.link_down(SENDER);
+        let ticks = (1..100).find(|_| transfers.tick().is_empty() && transfers.remains.is_empty());
+        assert!(ticks.is_some_and(|ticks| ticks > 4), "{ticks:?}");
     }
 }

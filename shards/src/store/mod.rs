@@ -69,6 +69,7 @@ use entries::{Content, Entries, Entry, NO_DEADLINE, NO_PLACE, Reference, Shape};
 use expiry::ExpiryIndex;
 use order::{Order, Queue};
 use policy::{ActivePolicy, Policy as _};
+pub(crate) use retired::Remains;
 use retired::Retired;
 use scrub::Scrub;
 use snapshot::Cursor;
@@ -489,7 +490,8 @@ impl Store {
                 (Status::WrongKind, None)
             }
             Operation::Examine { question, .. } => {
-                return ReadOutcome::Done(examined(question, Some(value), &mut self.parting));
+                let outcome = examined(question, Some(value), &mut self.parting);
+                return ReadOutcome::Done(Outcome { version: entry.version(), ..outcome });
             }
             Operation::Get { .. } => (Status::Ok, Some(value)),
             Operation::GetStart { halvings, .. } => {

@@ -9,16 +9,43 @@ use std::collections::VecDeque;
 use super::entries::{Collections, Entries};
 use super::expiry::ExpiryIndex;
 use super::table::Table;
+use super::{Restorer, Store};
 use crate::collections::Segmented;
 
 /// Pages of entries, blocks and parts of tables that are freed at once for each flush that waits: a
 /// megabyte of small entries.
 const FREED_AT_ONCE: usize = 64;
 
-/// Segments of collections that are freed at once, at least, and the share of those that wait: so
-/// freeing keeps up, however many collections are removed.
+/// Segments of collections that are freed at once, at least. It is up to as many for each that
+/// waits, and a share of all: so freeing keeps up, however many collections are removed.
 const SEGMENTS_FREED_AT_ONCE: usize = 1_024;
 const SEGMENTS_SHARE: usize = 16;
+
+/// Whole stores that belong to no replica any more, or never did.
+#[derive(Debug, Default)]
+pub(crate) struct Remains(Retired);
+
+impl Remains {
+    /// Puts a store aside.
+    pub fn add(&mut self, store: Store) {
+        self.0.add_store(store);
+    }
+
+    /// Puts aside what has come of a snapshot.
+    pub fn add_unfinished(&mut self, restorer: Restorer) {
+        restorer.into_unfinished().into_iter().for_each(|store| self.add(store));
+    }
+
+    /// Whether there is nothing to be freed.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Frees some.
+    pub fn free_some(&mut self) {
+        self.0.free_some();
+    }
+}
 
 /// What waits to be freed. It grows with each flush by what the flush removed, and shrinks the
 /// faster the more there is.
@@ -54,13 +81,16 @@ impl Retired {
         self.collections.push_back(collection);
     }
 
-    /// Takes what another one has put aside.
-    pub fn append(&mut self, other: Retired) {
+    /// Puts a whole store aside, with what that has put aside.
+    pub fn add_store(&mut self, mut store: Store) {
+        store.abandon_snapshot();
+        let other = store.retired;
         self.entries.extend(other.entries);
         self.tables.extend(other.tables);
         self.indexes.extend(other.indexes);
         self.collections.extend(other.collections);
         self.flushed.extend(other.flushed);
+        self.add(Some(store.entries), Some(store.table), Some(store.expiry));
     }
 
     /// How many flushes have left something that is not freed yet. A table takes longer than the
@@ -106,7 +136,8 @@ impl Retired {
 
     fn free_collections(&mut self) {
         let waiting: usize = self.collections.iter().map(|one| one.segment_counts()[0]).sum();
-        let mut budget = SEGMENTS_FREED_AT_ONCE.max(waiting / SEGMENTS_SHARE);
+        let share = (waiting / SEGMENTS_SHARE).min(SEGMENTS_FREED_AT_ONCE * self.collections.len());
+        let mut budget = SEGMENTS_FREED_AT_ONCE.max(share);
         while budget > 0 {
             let Some(collection) = self.collections.front_mut() else {
                 let Some(flushed) = self.flushed.front_mut() else { return };

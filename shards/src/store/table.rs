@@ -534,7 +534,10 @@ impl Table {
 /// Collects keys for a table that is built at once: part by part, so that the part that is filled
 /// stays in the caches.
 pub(super) struct TableBuilder {
+    /// The keys of the parts that are not built yet, which are the first ones.
     parts: Vec<Vec<(KeyHash, Address)>>,
+    table: Table,
+    has_key_twice: bool,
 }
 
 impl TableBuilder {
@@ -542,29 +545,36 @@ impl TableBuilder {
     pub fn new(keys: usize) -> Self {
         let keys_per_part = keys >> PART_BITS;
         let parts = (0..1 << PART_BITS).map(|_| Vec::with_capacity(keys_per_part)).collect();
-        TableBuilder { parts }
+        TableBuilder { parts, table: Table::new(), has_key_twice: false }
     }
 
-    /// Adds a key.
+    /// Adds a key, before anything is built.
     #[inline]
     pub fn push(&mut self, hash: KeyHash, address: Address) {
         self.parts[hash.part()].push((hash, address));
     }
 
-    /// The table, or nothing if a key occurs twice, which `is_same` tells of two entries.
-    pub fn build(self, is_same: impl Fn(Address, Address) -> bool) -> Option<Table> {
-        let mut table = Table::new();
-        for (part, keys) in table.parts.iter_mut().zip(self.parts) {
-            *part = Part::with_room_for(keys.len());
-            table.len += keys.len();
-            for (hash, address) in keys {
-                if part.find(hash, |other| is_same(other, address)).is_some() {
-                    return None;
-                }
-                part.insert(hash, address);
+    /// Builds another part, and returns how many keys it has; nothing if all are built. `is_same`
+    /// tells whether two entries have the same key.
+    pub fn build_part(&mut self, is_same: impl Fn(Address, Address) -> bool) -> Option<usize> {
+        let keys = self.parts.pop()?;
+        let part = &mut self.table.parts[self.parts.len()];
+        *part = Part::with_room_for(keys.len());
+        self.table.len += keys.len();
+        for &(hash, address) in &keys {
+            self.has_key_twice |= part.find(hash, |other| is_same(other, address)).is_some();
+            if self.has_key_twice {
+                break;
             }
+            part.insert(hash, address);
         }
-        Some(table)
+        Some(keys.len())
+    }
+
+    /// The table, or nothing if a key occurs twice.
+    pub fn build(mut self, is_same: impl Fn(Address, Address) -> bool) -> Option<Table> {
+        while self.build_part(&is_same).is_some() {}
+        (!self.has_key_twice).then_some(self.table)
     }
 }
 

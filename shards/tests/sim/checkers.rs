@@ -172,7 +172,7 @@ impl Checkers {
                 }
                 self.rebuilding.insert((*shard, at));
             }
-            Event::Rebuilt(..) => {}
+            Event::Rebuilt(..) | Event::SnapshotInterrupted(..) => {}
             Event::LeftBehind(_, node) => self.left_behind.push(*node),
             Event::DigestsDiffer(shard, difference) => {
                 self.differences += 1;

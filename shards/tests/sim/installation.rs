@@ -105,6 +105,40 @@ fn entries_that_come_amid_an_installation_leave_the_former_log_as_it_is() {
 }
 
 #[test]
+fn the_log_is_kept_for_a_follower_that_takes_long_to_install() {
+    let (mut play, _) = installing(Loss::Memory);
+    for _ in 0..6 {
+        stall_disk(&mut play, 300 * MILLI);
+        play.write(Load::Rate(4), 301 * MILLI);
+    }
+    assert!(acknowledged(&play.stage) < applied(&play.stage, 3), "it has installed already");
+    let members = play.stage.status(1).expect("it runs").replicas;
+    assert!(members.iter().all(|member| member.is_heard), "{members:?}");
+    play.write(Load::Rate(0), 2 * SECOND);
+    assert!(play.has_caught_up());
+    assert_eq!(play.stage.world.checkers.restores, 1);
+}
+
+#[test]
+fn a_slow_snapshot_does_not_let_the_log_of_its_leader_fill_the_disk() {
+    const DISK_BYTES: u64 = 128 << 20;
+    let mut play = filled();
+    play.stage.world.crash(NodeId(3), Loss::Everything);
+    play.stage.pass(50 * MILLI).expect("no violation");
+    play.slow_down(1);
+    play.stage.world.boot(NodeId(3));
+    for _ in 0..100 {
+        assert_eq!(play.write(Load::Rate(16), 100 * MILLI).errors, 0);
+        let log = play.stage.world.process_mut(NodeId(1)).disk.log(at(1).core).expect("a log");
+        let used_bytes: u64 = log.segments().iter().map(|segment| segment.created_bytes).sum();
+        assert!(used_bytes <= DISK_BYTES, "{used_bytes} bytes");
+        play.stage.world.mail(at(1), None, Mail::DiskRoom(DISK_BYTES - used_bytes));
+    }
+    play.slow_down(64);
+    becomes_whole(&mut play);
+}
+
+#[test]
 fn a_newcomer_whose_link_breaks_when_it_has_everything_gets_its_vote_in_a_quiet_shard() {
     let (mut play, _) = installing(Loss::Everything);
     wait_until(&mut play, |stage| acknowledged(stage) == applied(stage, 1));

@@ -107,7 +107,7 @@ impl Play {
     }
 
     /// Lets the links to node 3 carry so much in a second.
-    fn slow_down(&mut self, mebibytes: u64) {
+    pub fn slow_down(&mut self, mebibytes: u64) {
         self.stage.world.network.slow_nodes.insert(NodeId(3), mebibytes * MEBIBYTE);
     }
 
@@ -206,7 +206,8 @@ fn a_follower_is_waited_for_while_its_link_is_made_anew() {
 
 #[test]
 fn a_follower_that_has_caught_up_is_waited_for_again() {
-    let mut play = Play::new(Durability::Memory, 8);
+    // So little that the log goes on from each snapshot.
+    let mut play = Play::new(Durability::Memory, 5);
     play.slow_down(12);
     let is_left_for_long = (0..100).any(|_| {
         play.write(Load::Rate(24), 200 * MILLI);
@@ -274,6 +275,40 @@ fn a_node_that_has_lost_everything_catches_up_with_one_snapshot_while_much_is_wr
         assert!(play.has_caught_up(), "with {durability:?}");
         assert_eq!(outcome.longer_than(50 * MILLI), 0, "nobody waits for it");
     }
+}
+
+#[test]
+fn shards_that_cannot_be_caught_up_with_keep_no_other_from_sending_its_snapshot() {
+    let mut play = Play::with(Options { shards: 4, ..quiet() }, 64);
+    play.stage.world.crash(NodeId(3), Loss::Everything);
+    play.stage.pass(50 * MILLI).expect("no violation");
+    play.slow_down(8);
+    play.stage.world.boot(NodeId(3));
+    let outcome = play.write(Load::Rate(40), 9 * SECOND);
+    let core = &play.stage.world.seat(at(3)).expect("it runs").core;
+    let is_filled = |shard| core.store(ShardId(shard)).is_some_and(|store| store.bytes() > 0);
+    assert!((0..4).all(is_filled), "after {} snapshots", outcome.snapshots);
+}
+
+#[test]
+fn the_snapshot_of_a_former_leader_ends_none_of_the_present_one() {
+    let mut play = Play::new(Durability::Memory, 64);
+    let is_in_transfer = |node| {
+        move |stage: &Stage| stage.world.seat(at(node)).is_some_and(|s| s.core.held().transfers > 0)
+    };
+    play.stage.world.crash(NodeId(3), Loss::Everything);
+    play.stage.pass(50 * MILLI).expect("no violation");
+    play.stage.world.boot(NodeId(3));
+    assert_eq!(play.stage.pass_until(5 * SECOND, is_in_transfer(1)), Ok(true));
+    play.stage.block(&[1], &[3]);
+    play.stage.pass(50 * MILLI).expect("no violation");
+    let late = play.stage.world.take_held(at(3));
+    play.stage.transfer(1, 2);
+    assert_eq!(play.stage.pass_until(SECOND, is_in_transfer(3)), Ok(true));
+    play.stage.pass(700 * MILLI).expect("no violation");
+    late.into_iter().for_each(|flight| play.stage.world.hand_over(flight));
+    let is_restored = |stage: &Stage| stage.world.checkers.restores == 1;
+    assert_eq!(play.stage.pass_until(600 * MILLI, is_restored), Ok(true));
 }
 
 #[test]

@@ -45,6 +45,8 @@ pub enum Mail {
     LinkDown(Address),
     /// The end of a disk operation.
     Disk(u64, Result<(), DiskError>),
+    /// See [`Input::DiskRoom`].
+    DiskRoom(u64),
     /// Requests of a client.
     Requests(RequestBatch),
     /// An operator's wish.
@@ -410,6 +412,7 @@ impl World {
                 Mail::LinkUp(to, cores) => Input::LinkUp { to: *to, cores: *cores },
                 Mail::LinkDown(to) => Input::LinkDown { to: *to },
                 Mail::Disk(id, result) => Input::Disk { id: *id, result: result.clone() },
+                Mail::DiskRoom(bytes) => Input::DiskRoom(*bytes),
                 Mail::Requests(batch) => Input::Requests(batch),
                 Mail::Admin(command) => Input::Admin(*command),
                 Mail::Watch(shard, key) => Input::Watch { shard: *shard, key, is_on: true },

@@ -69,6 +69,11 @@ impl Replica {
         }
     }
 
+    /// Ends, and leaves its store to be freed.
+    pub fn into_store(self) -> Store {
+        *self.store
+    }
+
     /// Frees some of a store that was replaced. Says whether there was anything.
     pub fn free_former_store(&mut self) -> bool {
         let has_any = self.store.has_memory_to_free();

@@ -131,6 +131,13 @@ impl Replica {
         let _ = self.raw.propose_conf_change(Vec::new(), change);
     }
 
+    /// Notes that its member on `node` is there, although it says nothing in Raft.
+    pub fn hear_of(&mut self, node: NodeId) {
+        if let Some(rank) = self.nodes.iter().position(|known| *known == node) {
+            self.silent_ticks[rank] = 0;
+        }
+    }
+
     /// Whether it has not heard of its member on `node` for long.
     pub fn misses(&self, node: NodeId) -> bool {
         let rank = self.nodes.iter().position(|known| *known == node && node != self.me.node());

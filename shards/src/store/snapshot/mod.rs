@@ -187,11 +187,9 @@ impl Store {
     /// little at the start of each log entry, since a million frees at once take a tenth of a
     /// second.
     pub fn replace_with(&mut self, restored: Store) {
-        self.abandon_snapshot();
         let former = std::mem::replace(self, restored);
         self.statistics = former.statistics;
-        self.retired.append(former.retired);
-        self.retired.add(Some(former.entries), Some(former.table), Some(former.expiry));
+        self.retired.add_store(former);
     }
 }
 

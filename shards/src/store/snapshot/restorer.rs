@@ -6,8 +6,8 @@
 //!
 //! Records that come in order are linked while they arrive. One that came early waits under the
 //! version in front of which it stood; when that one is linked, those that wait for it are linked
-//! first, the last to come first, each with those that wait for it in turn. Table and expiry index
-//! are built at the end, each at once.
+//! first, the last to come first, each with those that wait for it in turn. The table is built at
+//! the end, which who has other things to do can have done in steps.
 
 use super::super::arena::Address;
 use super::super::digest::StreamHash;
@@ -107,6 +107,27 @@ impl Restorer {
     pub fn accounted_bytes(&self) -> Option<u64> {
         match &self.stage {
             Stage::Records(building) | Stage::Ended(building) => Some(building.header.bytes),
+            Stage::Opening | Stage::Failed(_) => None,
+        }
+    }
+
+    /// Does some of what is left for [`finish`](Self::finish) once the whole snapshot has been fed:
+    /// for about as many keys as are left in `budget`. Returns whether nothing much is left.
+    pub fn prepare(&mut self, budget: &mut usize) -> bool {
+        let Stage::Ended(building) = &mut self.stage else { return true };
+        let Building { table, store, .. } = &mut **building;
+        let same_key = |one, other| store.entries.get(one).key() == store.entries.get(other).key();
+        while *budget > 0 {
+            let Some(keys) = table.build_part(same_key) else { return true };
+            *budget = budget.saturating_sub(keys);
+        }
+        false
+    }
+
+    /// What has come so far, which is no store to be used.
+    pub(in crate::store) fn into_unfinished(self) -> Option<Store> {
+        match self.stage {
+            Stage::Records(building) | Stage::Ended(building) => Some(building.store),
             Stage::Opening | Stage::Failed(_) => None,
         }
     }

@@ -1,0 +1,108 @@
+//! What passes between the [transfers](super::transfers) of a core and its replicas.
+//!
+//! Only the chunks of a replica's leader count: raft-rs would ignore the snapshot of a former one,
+//! whose beginning must not put an end to what has come from the present one.
+
+use super::Core;
+use super::frames::{self, SnapshotAck, SnapshotChunk};
+use super::homes::{Home, Member};
+use super::replica::{Replica, SnapshotUse};
+use super::transfers::{Ended, Finished};
+use crate::contract::Lane;
+use crate::ids::{Address, ShardId};
+use crate::store::SnapshotProgress;
+
+impl Core {
+    pub(super) fn take_chunk(&mut self, from: Address, chunk: &SnapshotChunk<'_>) {
+        let is_wanted = self.replica_mut(chunk.shard).is_some_and(|replica| {
+            replica.id() == chunk.to && replica.view().leader.is_none_or(|node| node == from.node)
+        });
+        if !is_wanted {
+            return self.acknowledge(from, chunk.shard, SnapshotAck::refusing(chunk.transfer));
+        }
+        self.make_room_for_chunk();
+        if let Some(ack) = self.transfers.receive(&self.config, from, chunk) {
+            self.acknowledge(from, chunk.shard, ack);
+        }
+    }
+
+    /// Goes on with snapshots that have arrived whole, and gives those that are done to replicas.
+    #[cold]
+    pub(super) fn finish_snapshots(&mut self) {
+        for Finished { shard, from, ack, arrived } in self.transfers.finish_some() {
+            self.mark_dirty(shard);
+            let is_taken =
+                arrived.zip(self.replica_mut(shard)).is_some_and(|(arrived, replica)| {
+                    let message = frames::decode_raft(&arrived.raft);
+                    message.is_some_and(|message| {
+                        replica.receive_snapshot(from.node, message, arrived)
+                    })
+                });
+            let ack = if is_taken { ack } else { SnapshotAck::refusing(ack.transfer) };
+            self.acknowledge(from, shard, ack);
+        }
+    }
+
+    fn acknowledge(&mut self, to: Address, shard: ShardId, ack: SnapshotAck) {
+        if let Some(frame) = self.outbox.frame(to, Lane::Turn) {
+            frame.snapshot_ack(shard, ack);
+        }
+    }
+
+    /// Stores that were replaced have to go faster than the next ones come. By ticks alone a node
+    /// that gets snapshots of all its shards would hold most of them twice.
+    fn make_room_for_chunk(&mut self) {
+        if !self.transfers.remains.is_empty() {
+            return self.transfers.remains.free_some();
+        }
+        for place in 0..self.inhabited.len() {
+            if self.replica_mut(self.inhabited[place]).is_some_and(Replica::free_former_store) {
+                return;
+            }
+        }
+    }
+
+    pub(super) fn take_snapshot_ack(&mut self, from: Address, shard: ShardId, ack: SnapshotAck) {
+        if ack == SnapshotAck::INSTALLING {
+            if let Some(replica) = self.replica_mut(shard) {
+                replica.hear_of(from.node);
+            }
+        } else if let Some(ended) = self.transfers.acknowledge(from, shard, ack) {
+            self.end_transfer(ended);
+        }
+    }
+
+    /// Once per tick. A replica that installs says nothing in Raft, where every answer would be a
+    /// promise. Its leader has to keep the log for it all the same, unless its disk stands still.
+    pub(super) fn tell_installing(&mut self, shard: ShardId) {
+        let leader = self.replica_mut(shard).and_then(|replica| replica.view().leader);
+        if let Some(leader) = leader.filter(|_| !self.journal.is_stalled()) {
+            self.acknowledge(self.outbox.home(shard, leader), shard, SnapshotAck::INSTALLING);
+        }
+    }
+
+    pub(super) fn end_transfer(&mut self, ended: Ended) {
+        if let Some(replica) = self.replica_mut(ended.shard) {
+            if ended.is_reading {
+                replica.abandon_snapshot(SnapshotUse::Transfer);
+            }
+            replica.report_snapshot(ended.to, ended.is_done);
+        }
+        self.mark_dirty(ended.shard);
+    }
+
+    pub(super) fn pump_transfers(&mut self) {
+        let homes = &mut self.homes;
+        let ended = self.transfers.pump(&mut self.outbox, |shard, out, bytes_max| {
+            match homes.get_mut(usize::from(shard.0)) {
+                Some(Some(Home { member: Member::Replica(replica), .. })) => {
+                    replica.snapshot_chunk(SnapshotUse::Transfer, out, bytes_max)
+                }
+                _ => SnapshotProgress::Abandoned,
+            }
+        });
+        for ended in ended {
+            self.end_transfer(ended);
+        }
+    }
+}
