@@ -740,8 +740,13 @@ impl Consumer for Parser<'_, '_> {
 
 /// Serves one connection until it ends.
 pub async fn serve_client(shared: Rc<Shared>, id: ConnectionId, stream: Rc<Stream>) {
+    let ticket = shared.handshakes.ticket();
     loop {
-        match shared.read_client(id) {
+        let next = match stream.is_shaking_hands() {
+            true => shared.handshakes.step(ticket, || shared.read_client(id)).await,
+            false => shared.read_client(id),
+        };
+        match next {
             Next::Readable => stream.readable().await,
             Next::Again => yield_now().await,
             Next::Resumed | Next::Share => {

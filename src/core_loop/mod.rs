@@ -25,6 +25,7 @@ mod backlog;
 mod client;
 mod corks;
 mod gate;
+mod handshakes;
 mod held_input;
 mod linger;
 mod log;
@@ -91,6 +92,7 @@ use crate::waiting::Waiting;
 use client::{Flushed, Next, serve_client, write_on};
 use corks::Corks;
 use gate::Gate;
+use handshakes::Handshakes;
 use log::{LogPort, write_log};
 use refusal::{REFUSALS_MAX, turn_away};
 use rest::Rest;
@@ -165,6 +167,8 @@ pub struct Shared {
     pub sockets: Rc<ReadySet>,
     /// What they are encrypted with, if they are.
     pub certificates: Option<Certificates>,
+    /// Clients that have yet to agree on that.
+    handshakes: Handshakes,
     /// Whether they are looked at now.
     gate: Gate,
     /// When the engine wants its next turn, in nanoseconds of the monotonic clock.
@@ -300,6 +304,7 @@ fn assemble(start: CoreStart) -> io::Result<Assembled> {
         log_asked: Signal::default(),
         sockets,
         certificates: start.certificates,
+        handshakes: Handshakes::default(),
         gate: Gate::default(),
         deadline: Cell::new(u64::MAX),
         siblings_rang: Signal::default(),
