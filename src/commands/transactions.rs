@@ -14,6 +14,7 @@
 //! send several commands at once: on the any-core port theirs may be of any slots, and become one
 //! transaction for each shard.
 
+mod absent;
 mod commit;
 
 use std::collections::BTreeSet;
@@ -22,7 +23,7 @@ use proto::resp::encode;
 use proto::resp::request::{Arguments, Parsed, RequestParser};
 use proto::slot;
 use shards::command::{Command, Operation};
-use shards::ids::ShardId;
+use shards::ids::{ShardId, Version};
 use shards::reply::{Reply, Status, Token};
 use shards::transaction::{TRANSACTION_BYTES_MAX, TRANSACTION_COMMANDS_MAX};
 
@@ -36,6 +37,7 @@ use crate::session::errand::Errand;
 use crate::session::replies::ReplyQueue;
 use crate::session::resp::{NextCommand, RespSettings};
 use crate::session::{Company, Connection, PortKind};
+use absent::AbsentKeys;
 pub use commit::Commit;
 use commit::Parts;
 
@@ -47,6 +49,8 @@ pub struct Transaction {
     /// Encoded, for the beginning of the transaction: which versions the watched keys have.
     expectations: Vec<u8>,
     watched_count: usize,
+    /// Those of them that had none.
+    pub absent: AbsentKeys,
     /// The requests to carry out, as they came.
     queued: Vec<u8>,
     queued_count: usize,
@@ -223,6 +227,9 @@ pub(super) fn execute(execution: &mut Execution<'_, '_>, _: Arguments<'_>) {
     if transaction.slot.is_some() && !execution.check_ownership(slot, shard) {
         return;
     }
+    if transaction.absent.was_found() {
+        return execution.answer(encode::nil_array);
+    }
     if transaction.has_scripts {
         return run_as_script(execution, transaction);
     }
@@ -335,6 +342,9 @@ impl Errand for Watch {
                 let Some(operation) = *expectation else { continue };
                 Command { key, operation }.encode(&mut transaction.expectations);
                 transaction.watched_count += 1;
+                if matches!(operation, Operation::Expect { version: Version(0), .. }) {
+                    transaction.absent.add(key);
+                }
             }
         }
         let reply = Reply::bare(Token::default(), status);

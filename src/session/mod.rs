@@ -104,6 +104,15 @@ impl Session {
     ///
     /// After the connection has begun to close, all input is consumed and ignored.
     pub fn receive(&mut self, input: &[u8], context: &mut SessionContext<'_>) -> Received {
+        let length = context.requests.requests().len();
+        let received = self.take_requests(input, context);
+        if let Some(transaction) = &mut self.connection.transaction {
+            transaction.absent.note_requests(context.requests, length);
+        }
+        received
+    }
+
+    fn take_requests(&mut self, input: &[u8], context: &mut SessionContext<'_>) -> Received {
         if matches!(self.protocol, Protocol::Undetermined) {
             let needs_password = context.facts.passwords.are_required();
             self.protocol = match input.first() {
@@ -165,6 +174,9 @@ impl Session {
         (requests, pubsub): (&mut RequestBatch, &mut PubSub),
     ) {
         let connection = &mut self.connection;
+        if let Some(transaction) = &mut connection.transaction {
+            transaction.absent.note_reply(reply);
+        }
         if !connection.reply_to_errand(reply, replies.value(reply), buffers)
             && !connection.reply_to_commit(reply, replies.value(reply), buffers)
         {

@@ -107,6 +107,40 @@ fn a_watched_key_holds_off_transactions_with_scripts_of_clients_beside_each_othe
 }
 
 #[test]
+fn a_transaction_fails_if_its_client_has_seen_a_watched_key_that_came_and_went() {
+    let cluster = Cluster::start(Shape::default());
+    let mut other = cluster.resp(1, 7400);
+    assert!(other.command("SET {jobs}other 1").is_ok());
+    for node in 1..=3 {
+        let mut worker = cluster.resp(node, 7400);
+        for (read, is_done) in [
+            ("ZRANGE jobs 0 0", false),
+            ("EXISTS {jobs}other", true),
+            ("EXISTS {jobs}other jobs", false),
+            ("ZSCORE jobs only", false),
+        ] {
+            assert!(worker.command("WATCH jobs").is_ok());
+            assert_eq!(worker.command("ZCARD jobs"), Value::Integer(0));
+            assert_eq!(other.command("ZADD jobs 1 only"), Value::Integer(1));
+            worker.command(read);
+            assert_eq!(other.command("ZREM jobs only"), Value::Integer(1));
+            worker.command("MULTI");
+            worker.command("ZREM jobs only");
+            let outcome = worker.command("EXEC");
+            assert_eq!(matches!(outcome, Value::Array(_)), is_done, "{read}: {outcome:?}");
+        }
+        for read in ["GET flag", "GETBIT flag 7", "STRLEN flag"] {
+            worker.command("WATCH flag");
+            other.command("SETBIT flag 7 1");
+            worker.command(read);
+            other.command("DEL flag");
+            worker.command("MULTI");
+            assert_eq!(worker.command("EXEC"), Value::Nil, "{read}");
+        }
+    }
+}
+
+#[test]
 fn scripts_and_intersections_get_through_on_keys_that_are_written_without_a_pause() {
     const SLOWLY_ADD_TWO: &[u8] = b"local n = redis.call('GET', KEYS[1]) \
         for i = 1, 300000 do end redis.call('INCR', KEYS[1]) \
