@@ -14,7 +14,7 @@
 //!
 //! A stream is read, not emptied, so what it has says nothing of who still waits for some of it.
 //! Those who read it are told of each entry that comes. Who lines up at that very moment misses it,
-//! and looks by himself now and then.
+//! and so looks by himself once he stands there, and now and then.
 //!
 //! Invariants: a key is watched as long as it has a line. Lines hold a bounded number of clients;
 //! the others are offered what the key has whenever they say again that they wait.

@@ -4,7 +4,8 @@
 //! Such a command is an [errand](crate::session::errand). It looks which of its keys has something,
 //! and takes from the first that does. If nobody has, it lines up for all of them
 //! ([`waiting`](crate::waiting)), and takes when it is offered something. Taking is an ordinary
-//! write, so that an element goes to a client that is there, or stays.
+//! write, so that an element goes to a client that is there, or stays. A single key is not looked
+//! at first, which saves a trip; unless the client had to wait last time, and would write in vain.
 //!
 //! Invariants: at most one write is under way for each errand; the client is answered when it has
 //! taken something, when its time is over, or with an error; then it is in no line any more.
@@ -150,7 +151,7 @@ impl Errand for Taker {
     ) -> Option<usize> {
         match self.phase {
             Phase::SetBack => self.phase = Phase::Waiting,
-            Phase::Unseen(from) if from + 1 < self.keys.len() => {
+            Phase::Unseen(from) if from + 1 < self.keys.len() || connection.has_waited => {
                 self.look(from, connection, context)
             }
             Phase::Unseen(place) | Phase::Found(place) => {
@@ -167,8 +168,11 @@ impl Errand for Taker {
             Phase::Waiting if self.is_time => self.line_up(connection.id(), context),
             Phase::Looking(..) | Phase::Taking(_) | Phase::Waiting | Phase::Answered => {}
         }
-        if self.phase == Phase::Answered && self.counted.is_some() {
-            self.leave_lines(connection.id(), context);
+        if self.phase == Phase::Answered {
+            connection.has_waited = self.counted.is_some();
+            if connection.has_waited {
+                self.leave_lines(connection.id(), context);
+            }
         }
         (self.phase == Phase::Answered).then_some(self.request_bytes)
     }

@@ -5,6 +5,7 @@ use std::cell::Cell;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use bytes::Bytes;
 use shards::command::WHOLE_BYTES_MAX;
@@ -374,10 +375,13 @@ impl State {
 
     /// Takes the next steps of scripts. What they ask is in the batch of this turn.
     pub fn run_scripts(&mut self) {
-        let mut goes_on = self.scripts.is_due();
-        while goes_on {
-            self.advance_scripts();
-            goes_on = self.pass_wishes();
+        if !self.scripts.is_due() {
+            return;
+        }
+        let began = Instant::now();
+        self.advance_scripts(began);
+        while self.pass_wishes() {
+            self.advance_scripts(began);
         }
     }
 
@@ -397,8 +401,8 @@ impl State {
         has_answered
     }
 
-    fn advance_scripts(&mut self) {
-        let finished = Rounds::advance(&mut SessionContext {
+    fn advance_scripts(&mut self, began: Instant) {
+        let mut context = SessionContext {
             now: self.now,
             requests: &mut self.batch,
             cluster: &self.cluster,
@@ -409,8 +413,10 @@ impl State {
             scripts: &mut self.scripts,
             pubsub: &mut self.pubsub,
             waiting: &mut self.waiting,
-        });
-        for Finished { origin: (connection, sequence), reply } in finished {
+        };
+        for Finished { origin: (connection, sequence), reply } in
+            Rounds::advance(&mut context, began)
+        {
             let id = ConnectionId(connection);
             let Some(client) = self.clients.get_mut(id) else {
                 self.clients.count_late_reply(id);

@@ -16,7 +16,8 @@ const READING_AGE_MAX: Duration = Duration::from_millis(1);
 pub struct TimeLimits {
     /// Processor time after which a script, or a transaction with scripts, ends with an error.
     pub script: Duration,
-    /// Time after which the other scripts of a round wait for the next one.
+    /// Time after which the other scripts of a round wait for the next one, and the rounds of
+    /// other shards for the next turn.
     pub round: Duration,
 }
 

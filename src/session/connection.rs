@@ -14,7 +14,7 @@ use crate::session::clients::{Client, ClientDirectory, ClientSlot};
 use crate::session::context::BufferPool;
 use crate::session::errand::Errand;
 use crate::session::pipelined::Pipelined;
-use crate::session::replies::{CoreReads, ReplyContext, ReplyQueue, has_room_beside};
+use crate::session::replies::{CoreReads, ReplyContext, ReplyQueue, fitting, has_room_beside};
 
 /// Which kind of listener a connection came in at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,9 +63,9 @@ enum Barrier {
     Room,
 }
 
-/// Scripts that a connection has under way, at most. Nobody knows before how long their replies
+/// Scripts that a connection may always have under way. Nobody knows before how long their replies
 /// are, and a connection may not owe too much.
-const SCRIPTS_MAX: u32 = 32;
+const SCRIPTS_MIN: u16 = 32;
 
 /// The protocol-neutral half of a session.
 #[derive(Debug)]
@@ -81,13 +81,17 @@ pub struct Connection {
     /// Transactions under way, and messages that wait for writes.
     pub(super) pipelined: Option<Box<Pipelined>>,
     /// Scripts under way.
-    scripts: u32,
+    scripts: u16,
+    /// How many there may be: more while replies are short, and the core has room.
+    scripts_max: u16,
     /// What the next request has to wait for.
     barrier: Barrier,
     /// What WATCH and MULTI have begun.
     pub transaction: Option<Box<Transaction>>,
     /// Whether what it asks of the engine now is going to be refused, so that it need not be asked.
     pub is_refusing: bool,
+    /// Whether there was nothing when it last came to take something and wait for it.
+    pub has_waited: bool,
 }
 
 impl Connection {
@@ -109,9 +113,11 @@ impl Connection {
             errand: None,
             pipelined: None,
             scripts: 0,
+            scripts_max: SCRIPTS_MIN,
             barrier: Barrier::None,
             transaction: None,
             is_refusing: false,
+            has_waited: false,
         }
     }
 
@@ -136,16 +142,20 @@ impl Connection {
         self.barrier != Barrier::None
     }
 
-    /// Takes the next slot for the reply to a script.
-    pub fn begin_script(&mut self, context: ReplyContext) {
+    /// Takes the next slot for the reply to a script, on a core that `is_crowded` with them or not.
+    pub fn begin_script(&mut self, context: ReplyContext, is_crowded: bool) {
         self.replies.open(context);
         self.scripts += 1;
+        if is_crowded {
+            self.scripts_max = SCRIPTS_MIN;
+        }
     }
 
     /// Answers the script whose slot has the number `sequence`; with an error, if the connection
     /// would owe too much otherwise.
     pub fn finish_script(&mut self, sequence: u32, reply: &[u8], buffers: &mut BufferPool) {
         self.scripts -= 1;
+        self.scripts_max = (self.scripts_max + 1).min(fitting(reply.len())).max(SCRIPTS_MIN);
         let has_room = has_room_beside(self.replies.buffered_bytes(), reply.len());
         self.replies.finish_with(sequence, buffers, |out| match has_room {
             true => out.extend_from_slice(reply),
@@ -155,7 +165,7 @@ impl Connection {
 
     /// Scripts under way.
     pub fn scripts(&self) -> u32 {
-        self.scripts
+        u32::from(self.scripts)
     }
 
     #[inline]
@@ -165,7 +175,7 @@ impl Connection {
             Barrier::Scripts => self.scripts > 0,
             Barrier::Requests => self.replies.needs_engine(),
             Barrier::Everything => self.scripts > 0 || self.replies.needs_engine(),
-            Barrier::Room => self.scripts >= SCRIPTS_MAX,
+            Barrier::Room => self.scripts >= self.scripts_max,
         }
     }
 

@@ -49,7 +49,7 @@ use output::Output;
 #[cfg(test)]
 pub use questions::QUESTIONS_MAX;
 use questions::{OWED_BYTES_MAX, Questions, weight_of};
-pub use questions::{has_room_beside, transaction_weight};
+pub use questions::{fitting, has_room_beside, transaction_weight};
 
 /// How the outcome of a request is put into words, with what the protocol needs for it.
 #[derive(Clone, Copy, Debug)]

@@ -151,7 +151,7 @@ impl Rig {
     /// Lets scripts take their next step, without letting the engine run.
     pub fn advance_scripts(&mut self) {
         self.with_context(|session, context| {
-            for finished in Rounds::advance(context) {
+            for finished in Rounds::advance(context, std::time::Instant::now()) {
                 session.finish_script(finished.origin.1, &finished.reply, context.buffers);
             }
         });

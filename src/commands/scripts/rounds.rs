@@ -50,6 +50,8 @@ pub const ROUNDS: u32 = u32::MAX;
 /// Scripts of a core that may wait, and bytes of their requests.
 const WAITING_MAX: usize = 16 << 10;
 const WAITING_BYTES_MAX: usize = 32 << 20;
+/// A line whose first script has waited for so long has enough.
+const CROWDED_AFTER: Nanos = Nanos(50_000_000);
 /// Scripts in a round.
 const ROUND_SCRIPTS_MAX: usize = 256;
 /// Different keys of a round. One script may have as many; with the others there is room for what
@@ -209,7 +211,7 @@ pub struct Rounds {
     spare: Option<Box<Store>>,
     lines: BTreeMap<ShardId, Line>,
     /// Lines whose next step can be taken.
-    due: Vec<ShardId>,
+    due: VecDeque<ShardId>,
     wishes: Vec<Wish>,
     finished: Vec<Finished>,
     /// The scripts that are not done, by their origin, and the messages of those that are done and
@@ -233,9 +235,18 @@ impl Rounds {
         let line = self.lines.entry(shard).or_default();
         line.waiting.push_back(job);
         if matches!(line.phase, Phase::Idle) && line.waiting.len() == 1 {
-            self.due.push(shard);
+            self.due.push_back(shard);
         }
         true
+    }
+
+    /// Whether so much waits, or for so long on `shard`, that connections should bring little
+    /// before any are refused.
+    pub fn is_crowded(&self, shard: ShardId, now: Nanos) -> bool {
+        let first = self.lines.get(&shard).and_then(|line| line.waiting.front());
+        self.waiting >= WAITING_MAX / 8
+            || self.waiting_bytes >= WAITING_BYTES_MAX / 8
+            || first.is_some_and(|job| job.began.0 + CROWDED_AFTER.0 < now.0)
     }
 
     /// Takes out what waits and was not begun.
@@ -268,11 +279,11 @@ impl Rounds {
                 line.phase = Phase::Reading;
                 // Answers come in order, so that the last is the one to be missing.
                 if line.found.iter().rev().all(|found| found.reply.is_some()) {
-                    self.due.push(shard);
+                    self.due.push_back(shard);
                 }
             }
             Phase::Confirming { played, expected } => {
-                self.due.push(shard);
+                self.due.push_back(shard);
                 let answers = answers(value.unwrap_or_default(), Token::default());
                 let found = answers.map(|(answer, _)| as_it_is(&answer));
                 if reply.status == Status::Ok && !found.eq(expected) {
@@ -287,7 +298,7 @@ impl Rounds {
                 }
             }
             Phase::Committing { played, outcomes } => {
-                self.due.push(shard);
+                self.due.push_back(shard);
                 if reply.status == Status::ConditionFailed {
                     return line.lose();
                 }
@@ -347,13 +358,18 @@ impl Rounds {
             }
         }
         line.phase = Phase::Reading;
-        self.due.push(shard);
+        self.due.push_back(shard);
     }
 
-    /// Takes the next steps of all lines that can go on. Returns the scripts that are done.
-    pub fn advance(context: &mut SessionContext<'_>) -> Vec<Finished> {
+    /// Takes the next steps of lines that can go on: of one, and of more while a round that `began`
+    /// then would have time left. Returns the scripts that are done.
+    pub fn advance(context: &mut SessionContext<'_>, began: Instant) -> Vec<Finished> {
         let mut rounds = std::mem::take(context.scripts);
-        for shard in std::mem::take(&mut rounds.due) {
+        for place in 0..rounds.due.len() {
+            if place > 0 && began.elapsed() > rounds.lua.time_limits.round {
+                break;
+            }
+            let Some(shard) = rounds.due.pop_front() else { break };
             let Some(mut line) = rounds.lines.remove(&shard) else { continue };
             line.go_on(shard, &mut rounds, context);
             if !matches!(line.phase, Phase::Idle) || !line.waiting.is_empty() {
@@ -407,7 +423,7 @@ impl Line {
             signal(shard, RELEASE, context);
         }
         if matches!(self.phase, Phase::Idle) && !self.waiting.is_empty() {
-            rounds.due.push(shard);
+            rounds.due.push_back(shard);
         }
     }
 

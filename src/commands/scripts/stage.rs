@@ -1,8 +1,8 @@
 //! Where scripts run: a copy of the keys of a round, on which commands take effect at once.
 //!
 //! The copy is a store like that of the shard, so that a command comes to the same on both. Those
-//! that write are noted, for the shard to carry out. A script that fails is taken back: the copy is
-//! made anew, with what the scripts before it did.
+//! that change something are noted, for the shard to carry out: a script that polls an empty queue
+//! needs no log. One that fails is taken back: the copy is made anew, with what the others did.
 //!
 //! The shard's clock has gone on when it carries them out. So what depends on the time is decided
 //! here, and noted in a form that comes to the same there.
@@ -568,17 +568,18 @@ impl<'f> Stage<'f> {
                 *searches = None;
                 return replies.push(Reply::bare(token, Status::Overloaded), None);
             }
+            let former = version_before_change(store, command);
             let outcome = store.apply(written(outcomes.len()), command, Answer::Wanted);
             if let Operation::Transaction { commands } = command.operation {
                 let moved = answers(outcome.value.unwrap_or_default(), token).next();
                 let (reply, value) = moved.unwrap_or((Reply::bare(token, Status::Invalid), None));
-                if !may_succeed_on_shard(reply.status) {
+                if is_for_shard(reply.status) {
                     effects.extend_from_slice(commands);
                     outcomes.push(reply.status);
                 }
                 return replies.push(reply, value);
             }
-            if !may_succeed_on_shard(outcome.status) {
+            if is_for_shard(outcome.status) && former != Some(outcome.version) {
                 *has_dates |= date_of(&command.operation).is_some();
                 note(effects, command, &outcome);
                 outcomes.push(outcome.status);
@@ -658,10 +659,23 @@ fn removes_too_much(store: &mut Store, key: &[u8], call: CollectionCall<'_>) -> 
     matches!(store.read(&command, stamp), ReadOutcome::Done(found) if found.number > REMOVED_MAX)
 }
 
-/// Whether a command that was refused so on the copy might not be on the shard, whose clock has
-/// gone on and whose limit may be another. It has changed nothing, and is not sent.
-fn may_succeed_on_shard(status: Status) -> bool {
-    matches!(status, Status::ConditionFailed | Status::Exists | Status::TooLarge)
+/// Whether a command is sent that has come to this on the copy. The others have changed nothing,
+/// and some of them might on the shard, whose clock has gone on and whose limit may be another.
+fn is_for_shard(status: Status) -> bool {
+    !matches!(
+        status,
+        Status::ConditionFailed | Status::Exists | Status::TooLarge | Status::NotFound
+    )
+}
+
+/// The version of the collection that a command is about to change. It stays if nothing changes.
+fn version_before_change(store: &mut Store, command: &Command<'_>) -> Option<Version> {
+    let Operation::Change { .. } = command.operation else { return None };
+    let look = Command { key: command.key, operation: Operation::Inspect { peek: true } };
+    match store.read(&look, store.stamp()) {
+        ReadOutcome::Done(found) => Some(found.version),
+        ReadOutcome::Due => None,
+    }
 }
 
 /// The commands that are encoded one behind the other.

@@ -3,8 +3,8 @@
 //! Who asks one stream and does not wait gets its answer as from any other command. Else it is an
 //! [errand](crate::session::errand): all streams are asked, and if none has anything, the client
 //! lines up for them ([`waiting`](crate::waiting)) and asks again when it hears of a new entry.
-//! What comes between an answer and the line it finds by asking again after a moment, and later
-//! once a second.
+//! What comes between an answer and the line it finds by asking again once it stands there, and
+//! later ever more seldom.
 //!
 //! Delivering to a consumer of a group is a write. So a consumer that waits looks whether its group
 //! has something new before it asks for it.
@@ -40,9 +40,10 @@ const STREAMS_MAX: usize = 1_024;
 const STREAMS_AT_ONCE: usize = 8;
 /// Bytes that were found after which no further streams are asked.
 const FOUND_BYTES_MAX: usize = 1 << 20;
-/// After how long a client that has lined up asks again, the first time, and when it was told of
-/// something that others have taken.
-const FIRST_RENEWAL: Duration = Duration::from_millis(50);
+/// After how long a client that has lined up asks again, the first times, and when it was told of
+/// something that others have taken. The first pause lets its word that it waits go ahead, and the
+/// second is for a replica that is read as it is.
+const FIRST_PAUSES: &[Duration] = &[Duration::from_millis(1), Duration::from_millis(50)];
 
 /// What of a stream is wanted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,8 +141,8 @@ struct Reader {
     is_checked: bool,
     /// Whether it was told of something while it asked.
     was_told: bool,
-    /// Whether it had better ask again soon.
-    is_eager: bool,
+    /// What is left of [`FIRST_PAUSES`].
+    pauses: &'static [Duration],
     patience: Patience,
     since_ms: u64,
     /// Whether the cores that have the streams know that it waits.
@@ -259,7 +260,7 @@ impl Errand for Reader {
             Phase::Begun | Phase::Asking(_) | Phase::Looking(..) if waits => self.was_told = true,
             _ => return false,
         }
-        self.is_eager = true;
+        self.pauses = FIRST_PAUSES;
         true
     }
 
@@ -389,8 +390,7 @@ impl Reader {
         let waits = self.waits(connection, false);
         context.waiting.asked.extend(waits);
         (self.is_time, self.is_in_line) = (false, true);
-        let is_eager = std::mem::take(&mut self.is_eager);
-        let pause = if is_eager { FIRST_RENEWAL } else { RENEWAL };
+        let pause = self.pauses.split_off_first().unwrap_or(&RENEWAL);
         self.renewal = Nanos(context.now.monotonic.0 + pause.as_nanos() as u64);
     }
 
@@ -596,7 +596,7 @@ fn begin(
         asked: 0,
         is_checked,
         was_told: false,
-        is_eager: true,
+        pauses: FIRST_PAUSES,
         patience,
         since_ms: execution.context.now.wall.0,
         is_in_line: false,

@@ -185,7 +185,7 @@ fn a_script_has_the_deadline_that_goes_with_the_elements_it_sees() {
         let (expiry, condition) = (Expiry::In(Millis(ms)), ExpireCondition::Always);
         Operation::Expire { expiry, condition, return_value: false }
     };
-    let script = "redis.call('SADD', KEYS[1], 'mine') \
+    let script = "redis.call('SADD', KEYS[1], 'mine ' .. redis.call('SCARD', KEYS[1])) \
                   return {redis.call('SCARD', KEYS[1]), redis.call('PTTL', KEYS[1])}";
     let mut node = Follower::new();
     node.fill("k", Kind::Set, 0..20_000);
@@ -201,7 +201,7 @@ fn a_script_has_the_deadline_that_goes_with_the_elements_it_sees() {
     node.other("k", expire(7_000));
     node.catch_up();
     let index = node.index;
-    assert_eq!(node.reply(), "*2 :20002 :7000");
+    assert_eq!(node.reply(), "*2 :20003 :7000");
     assert_eq!(node.index, index + 1, "it did not have to begin anew");
 }
 

@@ -251,6 +251,50 @@ fn reading_one_key_takes_one_trip_and_reading_more_confirms_them_together() {
 }
 
 #[test]
+fn a_script_whose_writes_change_nothing_writes_no_log() {
+    for (call, is_written) in [
+        ("'ZREMRANGEBYSCORE', KEYS[1], 0, 4", false),
+        ("'ZADD', KEYS[1], 5, 'five'", false),
+        ("'LPOP', KEYS[2]", false),
+        ("'RPOPLPUSH', KEYS[2], KEYS[2]", false),
+        ("'DEL', KEYS[2]", false),
+        ("'EXPIRE', KEYS[2], 9", false),
+        ("'ZREMRANGEBYSCORE', KEYS[1], 0, 5", true),
+        ("'ZADD', KEYS[1], 6, 'five'", true),
+        ("'EXPIRE', KEYS[1], 9", true),
+        ("'RPUSH', KEYS[2], 1", true),
+    ] {
+        let (mut rig, mut alone) = (Rig::new(PortKind::AnyCore), Rig::new(PortKind::AnyCore));
+        rig.command("ZADD k 5 five");
+        let reply = eval(&mut rig, &format!("return redis.call({call})"), &["2", "k", "{k}2"]);
+        assert_eq!(rig.engine.log.contains(&"transaction"), is_written, "{call}");
+        alone.command("ZADD k 5 five");
+        let words = call.replace("KEYS[1]", "k").replace("KEYS[2]", "{k}2");
+        assert_eq!(reply, alone.command(&words.replace(['\'', ','], "")), "{call}");
+    }
+}
+
+#[test]
+fn a_connection_has_more_scripts_under_way_while_replies_are_short_and_the_core_has_room() {
+    for (reply_bytes, argument_bytes, waited_ms, expected) in
+        [(1, 1, 0, 128), (1 << 18, 1, 0, 32), (1, 1 << 17, 0, 32), (1, 1, 100, 32)]
+    {
+        let mut rig = Rig::new(PortKind::AnyCore);
+        let script = format!("return string.rep('x', {reply_bytes})");
+        let words = [b"EVAL", script.as_bytes(), b"0", &vec![b'a'; argument_bytes]];
+        for _ in 0..100 {
+            rig.request(&words);
+        }
+        let mut input = Vec::new();
+        proto::resp::encode::request(&mut input, &words);
+        rig.feed(&input);
+        rig.now.monotonic.0 += waited_ms * 1_000_000;
+        rig.feed(&input.repeat(200));
+        assert_eq!(rig.session.scripts(), expected, "{reply_bytes} for {argument_bytes} bytes");
+    }
+}
+
+#[test]
 fn a_script_that_only_reads_several_keys_begins_anew_if_one_has_changed_or_come() {
     let script = "return redis.call('MGET', KEYS[1], KEYS[2])";
     for (key, reply) in [("k", "$1\r\n2\r\n$-1"), ("{k}2", "$1\r\n1\r\n$1\r\n1")] {
@@ -340,6 +384,18 @@ fn scripts_of_a_connection_run_together_and_other_requests_before_or_behind_them
     // One round for each shard, or two where the first began with the first of them.
     let commits = rig.engine.log.iter().filter(|name| **name == "transaction").count();
     assert!(commits <= 64, "{commits} transactions");
+}
+
+#[test]
+fn scripts_of_many_shards_share_the_time_of_a_turn_and_each_has_its_own_in_the_end() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    let input: String = (0..8).map(|key| format!("EVAL return({key}) 1 {key}\r\n")).collect();
+    rig.feed(input.as_bytes());
+    rig.answer();
+    rig.scripts.lua.time_limits.round = std::time::Duration::ZERO;
+    rig.advance_scripts();
+    assert_eq!(rig.session.scripts(), 7);
+    assert_eq!(rig.exchange(b""), b":0\r\n:1\r\n:2\r\n:3\r\n:4\r\n:5\r\n:6\r\n:7\r\n");
 }
 
 #[test]

@@ -31,6 +31,19 @@ fn who_waits_for_entries_looks_as_soon_as_he_is_told() {
 }
 
 #[test]
+fn who_has_lined_up_looks_once_more_at_once_for_what_came_on_his_way_there() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.feed(b"XREAD BLOCK 0 STREAMS s 0\r\n");
+    for pause_ms in [1, 50, 1_000, 1_000] {
+        assert!(at_once(&mut rig).is_empty());
+        let pause = rig.session.patience(rig.now.monotonic).expect("it waits");
+        assert_eq!(pause.as_millis(), pause_ms);
+        rig.now.monotonic.0 += pause.as_nanos() as u64;
+    }
+    assert_eq!(rig.sent.len(), 4, "it asks behind each pause");
+}
+
+#[test]
 fn reads_of_one_stream_that_do_not_wait_are_under_way_together() {
     for (command, asked) in [
         ("XREAD COUNT 1 STREAMS s 0", 3),

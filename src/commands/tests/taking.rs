@@ -57,6 +57,23 @@ fn what_is_there_is_taken_from_the_first_key_that_has_something() {
 }
 
 #[test]
+fn a_worker_who_had_to_wait_looks_before_he_writes_and_a_busy_one_does_not() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    dialogue(&mut rig, &[("RPUSH full 1 2", ":2")]);
+    for (command, are_reads) in [
+        ("BRPOP empty 1", &[false][..]),
+        ("BRPOP empty 1", &[true]),
+        ("BRPOPLPUSH empty {empty}2 1", &[true]),
+        ("BRPOP full 1", &[true, false]),
+        ("BRPOP full 1", &[false]),
+    ] {
+        rig.sent.clear();
+        assert_eq!(rig.command(command) == "*-1\r\n", command.contains("empty"));
+        assert!(rig.sent.iter().map(|request| &request.is_read).eq(are_reads), "{command}");
+    }
+}
+
+#[test]
 fn who_waits_takes_what_he_is_offered_and_waits_on_if_it_is_gone() {
     let mut rig = Rig::new(PortKind::AnyCore);
     let mut input = Vec::new();

@@ -84,6 +84,11 @@ pub fn has_room_beside(owed: usize, bytes: usize) -> bool {
     owed < OUTPUT_HIGH_WATER_BYTES || bytes <= SHORT_ANSWER_BYTES || owed + bytes <= OWED_BYTES_MAX
 }
 
+/// How many questions may be under way if all are answered with so many bytes.
+pub fn fitting(bytes: usize) -> u16 {
+    (ANSWERS_BYTES / bytes.max(1)).min(QUESTIONS_MAX) as u16
+}
+
 impl Default for Questions {
     fn default() -> Self {
         Questions { unanswered: 0, allowed: QUESTIONS_AT_FIRST }
@@ -100,8 +105,7 @@ impl Questions {
     /// Notes an answer with so many bytes.
     pub fn settle(&mut self, weight: u16, bytes: usize) {
         self.unanswered = self.unanswered.saturating_sub(weight);
-        let fitting = (ANSWERS_BYTES / bytes.max(1)).min(QUESTIONS_MAX) as u16;
-        self.allowed = (2 * self.allowed).min(fitting).max(1);
+        self.allowed = (2 * self.allowed).min(fitting(bytes)).max(1);
     }
 
     /// Whether another one may be asked.
