@@ -6,13 +6,15 @@
 //! hold up heartbeats, and answers take the turn lane.
 //!
 //! A send costs as much as to hand out dozens of messages. So while there are more than a turn has
-//! time for, listeners are sent theirs only every [`GATHERING_TIME`].
+//! time for, listeners are sent theirs only every [`GATHERING_TIME`]. A turn sends to no more than
+//! [`SENDS_MAX`] of them.
 //!
 //! A message is copied for each client, and a client that does not take its messages owes memory to
 //! everybody. Beyond [`PUSHED_BYTES_MAX`] messages wait until clients have taken some, and if that
 //! takes longer than [`PATIENCE`], those that owe most are disconnected.
 
 use std::cmp::Reverse;
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -35,6 +37,8 @@ const GATHERED_BYTES_MAX: usize = 32 << 20;
 const TIME_MAX: Duration = Duration::from_millis(1);
 /// How long messages that were handed out wait for those that are still to be.
 pub const GATHERING_TIME: Nanos = Nanos(10_000_000);
+/// Listeners that are sent their messages in one turn: each takes some microseconds.
+pub const SENDS_MAX: usize = 256;
 /// Steps between two looks at the clock.
 const STEPS_MAX: u32 = 32;
 /// How long messages wait for clients that take none.
@@ -44,10 +48,12 @@ const PATIENCE: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub struct Gathered {
     /// Who has some; each of them once.
-    listeners: Vec<ConnectionId>,
+    listeners: VecDeque<ConnectionId>,
     bytes: usize,
     /// The time of the turn with the first.
     since: Nanos,
+    /// Whether they are being sent, which takes several turns. No more are handed out meanwhile.
+    is_leaving: bool,
 }
 
 impl State {
@@ -79,6 +85,10 @@ impl State {
 
     /// Does what cores want of this one, as far as there is time and room.
     pub fn do_duties(&mut self, follow_ups: &mut FollowUps) {
+        if self.gathered.is_leaving {
+            follow_ups.again = true;
+            return self.end_gathering(follow_ups);
+        }
         if self.pubsub.duties.is_empty() {
             return;
         }
@@ -88,14 +98,14 @@ impl State {
             loop {
                 steps += 1;
                 let is_late = steps.is_multiple_of(STEPS_MAX) && clock::monotonic().0 > until;
-                if is_late || !self.has_room_for_messages() {
+                if is_late || self.gathered.is_leaving || !self.has_room_for_messages() {
                     duty.rest();
                     self.pubsub.duties.push_front(duty);
                     // Without room it is tried again when clients may have taken some.
                     follow_ups.again |= is_late;
                     if !is_late || self.now.monotonic.0 >= self.gathered.since.0 + GATHERING_TIME.0
                     {
-                        self.end_gathering();
+                        self.end_gathering(follow_ups);
                     }
                     return;
                 }
@@ -106,13 +116,13 @@ impl State {
                     Step::Done => break,
                 }
                 if self.gathered.bytes > GATHERED_BYTES_MAX {
-                    self.end_gathering();
+                    self.end_gathering(follow_ups);
                     self.flush_dirty(&mut follow_ups.blocked_clients);
                 }
             }
             self.answer(duty, follow_ups);
         }
-        self.end_gathering();
+        self.end_gathering(follow_ups);
     }
 
     /// Hands the next message to the next client.
@@ -128,14 +138,16 @@ impl State {
             self.gathered.since = self.now.monotonic;
         }
         if !std::mem::replace(&mut client.is_gathering, true) {
-            self.gathered.listeners.push(id);
+            self.gathered.listeners.push_back(id);
         }
     }
 
-    /// Puts those who have gathered messages on the list of connections to be written.
-    fn end_gathering(&mut self) {
-        self.gathered.bytes = 0;
-        for id in self.gathered.listeners.drain(..) {
+    /// Puts the next of those who have gathered messages on the list of connections to be written.
+    fn end_gathering(&mut self, follow_ups: &mut FollowUps) {
+        let count = self.gathered.listeners.len();
+        (self.gathered.bytes, self.gathered.is_leaving) = (0, count > SENDS_MAX);
+        follow_ups.again |= self.gathered.is_leaving;
+        for id in self.gathered.listeners.drain(..count.min(SENDS_MAX)) {
             let Some(client) = self.clients.get_mut(id) else { continue };
             client.is_gathering = false;
             if !std::mem::replace(&mut client.is_dirty, true) {

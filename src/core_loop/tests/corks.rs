@@ -13,7 +13,7 @@ use shards::reply::{Replies, Reply, Status, Token};
 use super::{Plan, bulk, expect, get, open_by_hand, set, wait_until};
 use crate::core_loop::Shared;
 use crate::core_loop::corks::{CORK_TIME, CORKED_BYTES_MAX};
-use crate::core_loop::messages::GATHERING_TIME;
+use crate::core_loop::messages::{GATHERING_TIME, SENDS_MAX};
 use crate::core_loop::table::ConnectionId;
 use crate::core_loop::turn::FollowUps;
 use crate::net::runtime::on_an_executor;
@@ -240,5 +240,31 @@ fn messages_are_sent_together_while_more_wait_and_not_for_longer_than_their_time
         assert_eq!(take_turn(0), (true, true));
         let last = std::iter::repeat_with(|| take_turn(0)).find(|&turn| turn != (false, true));
         assert_eq!(last, Some((true, false)));
+    });
+}
+
+#[test]
+fn a_message_for_a_crowd_is_sent_in_several_turns() {
+    on_an_executor(|| async {
+        let mut stage = Stage::new(Durability::Memory);
+        let mut others = Vec::new();
+        for _ in 0..=SENDS_MAX {
+            stage.receive(b"SUBSCRIBE c\r\n");
+            stage.end_turn();
+            let (id, far) = open_by_hand(&stage.shared);
+            stage.id = id;
+            others.push(std::mem::replace(&mut stage.far, far));
+        }
+        let state = &mut *stage.shared.state.borrow_mut();
+        state.pubsub.asked.push(None, crate::pubsub::message(false, b"c", b""));
+        state.call_cores(&mut FollowUps::default());
+        let mut sends = Vec::new();
+        let mut follow_ups = FollowUps { again: true, ..FollowUps::default() };
+        while std::mem::take(&mut follow_ups.again) {
+            state.do_duties(&mut follow_ups);
+            sends.push(std::mem::take(&mut state.dirty).len());
+        }
+        sends.retain(|&count| count > 0);
+        assert!(sends.len() > 1 && sends.iter().sum::<usize>() == SENDS_MAX + 1, "{sends:?}");
     });
 }
