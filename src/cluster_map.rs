@@ -10,9 +10,14 @@
 //!
 //! Where no leader is known, the last known one stands in for it, or else the preferred one: a
 //! client that is sent there waits for the election instead of failing.
+//!
+//! All clients ask for the map at once when a leader has changed, and with a thousand shards it
+//! takes a millisecond to write. So each [`Description`] is kept until something changes.
 
+use std::cell::OnceCell;
 use std::net::IpAddr;
 
+use proto::resp::Version;
 use proto::slot::SLOTS;
 use shards::contract::LeaderView;
 use shards::ids::{CoreIndex, NodeId, ShardId, Term};
@@ -89,6 +94,36 @@ pub enum Ownership {
     Unknown,
 }
 
+/// A form in which clients are told the whole map.
+#[derive(Clone, Copy, Debug)]
+pub enum Description {
+    /// CLUSTER SLOTS.
+    Slots(Version),
+    /// The same with replicas.
+    SlotsWithReplicas(Version),
+    /// CLUSTER SHARDS.
+    Shards(Version),
+    /// The text of CLUSTER NODES.
+    Nodes,
+    /// The JSON of the binary protocol.
+    Vbuckets,
+}
+
+impl Description {
+    const COUNT: usize = 8;
+
+    fn number(self) -> usize {
+        let pair = |first, version| first + usize::from(version == Version::Resp3);
+        match self {
+            Description::Slots(version) => pair(0, version),
+            Description::SlotsWithReplicas(version) => pair(2, version),
+            Description::Shards(version) => pair(4, version),
+            Description::Nodes => 6,
+            Description::Vbuckets => 7,
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 struct ShardEntry {
     view: LeaderView,
@@ -105,6 +140,7 @@ pub struct ClusterMap {
     /// How often in a row each member was found without a link.
     unlinked_looks: Vec<u8>,
     shards: Vec<ShardEntry>,
+    descriptions: [OnceCell<Vec<u8>>; Description::COUNT],
 }
 
 impl ClusterMap {
@@ -123,7 +159,20 @@ impl ClusterMap {
                 ownership: Ownership::Unknown,
             })
             .collect();
-        ClusterMap { layout, cores, unlinked_looks, shards }
+        ClusterMap { layout, cores, unlinked_looks, shards, descriptions: Default::default() }
+    }
+
+    /// The map in some form, which `write` appends unless it is kept.
+    pub fn described(&self, form: Description, write: impl FnOnce(&mut Vec<u8>)) -> &[u8] {
+        self.descriptions[form.number()].get_or_init(|| {
+            let mut bytes = Vec::new();
+            write(&mut bytes);
+            bytes
+        })
+    }
+
+    fn forget_descriptions(&mut self) {
+        self.descriptions = Default::default();
     }
 
     /// Notes whether any link to `node` is up. Due once a second. Unknown nodes are ignored.
@@ -131,6 +180,8 @@ impl ClusterMap {
         if let Some(position) = self.position(node) {
             let looks = &mut self.unlinked_looks[position];
             *looks = if is_up { 0 } else { looks.saturating_add(1) };
+            // Also if nothing has changed: one of them tells the time.
+            self.forget_descriptions();
         }
     }
 
@@ -147,6 +198,7 @@ impl ClusterMap {
             return;
         }
         self.cores[position] = cores;
+        self.forget_descriptions();
         for shard in 0..self.shards.len() {
             self.shards[shard].ownership =
                 self.ownership_of(ShardId(shard as u16), self.shards[shard].view);
@@ -171,6 +223,7 @@ impl ClusterMap {
         entry.view = view;
         entry.ownership = ownership;
         entry.listed = view.leader.unwrap_or(entry.listed);
+        self.forget_descriptions();
     }
 
     fn ownership_of(&self, shard: ShardId, view: LeaderView) -> Ownership {
@@ -391,6 +444,23 @@ pub(crate) mod tests {
             let leader = map.layout().placement.replicas(shard).next();
             map.set_leader(shard, LeaderView { term: Term(1), leader });
         }
+    }
+
+    #[test]
+    fn a_description_is_written_once_and_anew_after_each_change() {
+        let mut map = ClusterMap::new(layout(32));
+        let changes: [fn(&mut ClusterMap); 3] = [
+            preferred_leaders,
+            |map| map.set_cores(NodeId(2), 5),
+            |map| map.note_link(NodeId(2), false),
+        ];
+        for (number, change) in (0..).zip(changes) {
+            for byte in [number, 9] {
+                assert_eq!(map.described(Description::Nodes, |out| out.push(byte)), [number]);
+            }
+            change(&mut map);
+        }
+        assert!(map.described(Description::Nodes, |_| {}).is_empty());
     }
 
     #[test]

@@ -261,7 +261,7 @@ pub fn dispatch(
         Command::ClusterConfig => {
             settings.sent_revision = cluster_config::revision(context.cluster);
             let config = cluster_config::cluster_config(context.cluster);
-            replies.answer(buffers, |out| echo.body(out, config.as_bytes()));
+            replies.answer(buffers, |out| echo.body(out, config));
         }
         Command::SaslList if context.facts.passwords.are_set() => {
             replies.answer(buffers, |out| echo.body(out, PLAIN));
@@ -450,13 +450,13 @@ fn keyed(
             let revision = cluster_config::revision(context.cluster);
             let is_known = settings.sent_revision == revision;
             let config = if settings.features.deduplicate_cluster_map && is_known {
-                String::new()
+                &[]
             } else {
                 cluster_config::cluster_config(context.cluster)
             };
             settings.sent_revision = revision;
             connection.replies.answer(context.buffers, |out| {
-                echo.error(out, status, config.as_bytes());
+                echo.error(out, status, config);
             });
         }
     }

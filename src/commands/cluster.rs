@@ -13,7 +13,7 @@ use proto::resp::{Version, encode};
 use proto::slot::{self, SLOTS};
 use shards::request::ReadFrom;
 
-use crate::cluster_map::{ClusterMap, Member};
+use crate::cluster_map::{ClusterMap, Description, Member};
 use crate::commands::{Execution, errors};
 
 /// ASKING: shards do not move slot by slot, so there is nothing to ask for.
@@ -56,17 +56,24 @@ pub(super) fn my_id(execution: &mut Execution<'_, '_>, _: Arguments<'_>) {
 pub(super) fn slots(execution: &mut Execution<'_, '_>, _: Arguments<'_>) {
     let cluster = execution.context.cluster;
     let with_replicas = execution.connection.replies.read_from() != ReadFrom::Leader;
-    execution.answer(|out, version| match with_replicas {
-        false => {
-            let ranges = cluster.slot_ranges();
-            encode::array(out, ranges.len());
-            for range in ranges {
-                let slots = (range.first, range.last);
-                slot_entry(out, version, cluster, slots, &[range.owner]);
-            }
-        }
-        true => slots_with_replicas(out, version, cluster),
+    execution.answer(|out, version| {
+        out.extend_from_slice(match with_replicas {
+            false => cluster.described(Description::Slots(version), |out| {
+                slots_with_owners(out, version, cluster);
+            }),
+            true => cluster.described(Description::SlotsWithReplicas(version), |out| {
+                slots_with_replicas(out, version, cluster);
+            }),
+        });
     });
+}
+
+fn slots_with_owners(out: &mut Vec<u8>, version: Version, cluster: &ClusterMap) {
+    let ranges = cluster.slot_ranges();
+    encode::array(out, ranges.len());
+    for range in ranges {
+        slot_entry(out, version, cluster, (range.first, range.last), &[range.owner]);
+    }
 }
 
 /// One entry per shard, with its replicas. Before any replica, each owner shows once by itself,
@@ -121,22 +128,27 @@ fn slot_entry(
 pub(super) fn shards(execution: &mut Execution<'_, '_>, _: Arguments<'_>) {
     let cluster = execution.context.cluster;
     execution.answer(|out, version| {
-        encode::array(out, cluster.shards().len());
-        for shard in cluster.shards() {
-            let (first, last) = cluster.slots(shard);
-            encode::map(out, version, 2);
-            encode::bulk(out, b"slots");
-            encode::array(out, 2);
-            encode::integer(out, i64::from(first));
-            encode::integer(out, i64::from(last));
-            encode::bulk(out, b"nodes");
-            encode::array(out, 1 + cluster.listed_replicas(shard).count());
-            shard_member(out, version, cluster, cluster.listed_owner(shard), "master");
-            for member in cluster.listed_replicas(shard) {
-                shard_member(out, version, cluster, member, "replica");
-            }
-        }
+        let write = |out: &mut Vec<u8>| describe_shards(out, version, cluster);
+        out.extend_from_slice(cluster.described(Description::Shards(version), write));
     });
+}
+
+fn describe_shards(out: &mut Vec<u8>, version: Version, cluster: &ClusterMap) {
+    encode::array(out, cluster.shards().len());
+    for shard in cluster.shards() {
+        let (first, last) = cluster.slots(shard);
+        encode::map(out, version, 2);
+        encode::bulk(out, b"slots");
+        encode::array(out, 2);
+        encode::integer(out, i64::from(first));
+        encode::integer(out, i64::from(last));
+        encode::bulk(out, b"nodes");
+        encode::array(out, 1 + cluster.listed_replicas(shard).count());
+        shard_member(out, version, cluster, cluster.listed_owner(shard), "master");
+        for member in cluster.listed_replicas(shard) {
+            shard_member(out, version, cluster, member, "replica");
+        }
+    }
 }
 
 fn shard_member(
@@ -167,8 +179,11 @@ fn shard_member(
 
 /// CLUSTER NODES
 pub(super) fn nodes(execution: &mut Execution<'_, '_>, _: Arguments<'_>) {
-    let text = describe_nodes(execution.context.cluster, execution.context.now.wall.0);
-    execution.answer(|out, version| encode::verbatim(out, version, text.as_bytes()));
+    let (cluster, wall_ms) = (execution.context.cluster, execution.context.now.wall.0);
+    let text = cluster.described(Description::Nodes, |out| {
+        *out = describe_nodes(cluster, wall_ms).into_bytes();
+    });
+    execution.answer(|out, version| encode::verbatim(out, version, text));
 }
 
 fn describe_nodes(cluster: &ClusterMap, wall_ms: u64) -> String {

@@ -15,7 +15,7 @@
 
 use std::fmt::Write as _;
 
-use crate::cluster_map::{ClusterMap, Member};
+use crate::cluster_map::{ClusterMap, Description, Member};
 
 /// The revision of `map`: it grows whenever a shard gets a new term or learns who leads it.
 pub fn revision(map: &ClusterMap) -> u64 {
@@ -27,7 +27,11 @@ pub fn revision(map: &ClusterMap) -> u64 {
 }
 
 /// The map as JSON.
-pub fn cluster_config(map: &ClusterMap) -> String {
+pub fn cluster_config(map: &ClusterMap) -> &[u8] {
+    map.described(Description::Vbuckets, |out| *out = describe(map).into_bytes())
+}
+
+fn describe(map: &ClusterMap) -> String {
     let members: Vec<Member> = map.members().collect();
     let mut text = format!("{{\"rev\":{},\"name\":", revision(map));
     quote(&map.layout().name, &mut text);
@@ -68,9 +72,9 @@ fn comma(position: usize) -> &'static str {
     if position == 0 { "" } else { "," }
 }
 
-/// The position of `member` in the list of servers, -1 for none.
+/// The position of `member` in the list of servers, which is sorted; -1 for none.
 fn place(members: &[Member], member: Option<Member>) -> i64 {
-    let position = member.and_then(|member| members.iter().position(|other| *other == member));
+    let position = member.and_then(|member| members.binary_search(&member).ok());
     position.map_or(-1, |position| position as i64)
 }
 
@@ -103,7 +107,7 @@ mod tests {
     use shards::ids::{NodeId, ShardId, Term};
 
     fn parsed(map: &ClusterMap) -> Value {
-        serde_json::from_str(&cluster_config(map)).expect("JSON")
+        serde_json::from_slice(cluster_config(map)).expect("JSON")
     }
 
     #[test]
