@@ -96,7 +96,8 @@ pub fn run_with(
     let began = Instant::now();
     let control = control::spawn(signals)?;
     let cores = config.cores.count();
-    let allowed = startup::check_host(cores, config.connections_max as usize)?;
+    let allowed =
+        startup::check_host(cores, config.members.len(), config.connections_max as usize)?;
     // Held until the cores have ended, and with them whatever touches the directory.
     let data = match (config.durability, &config.data_dir) {
         (Durability::Fsync, Some(path)) => Some(open_data_directory(path)?),

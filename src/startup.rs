@@ -15,8 +15,10 @@ use crate::disk::recovery::RecoveryError;
 const LOCKED_MEMORY_BYTES_MIN: u64 = 512 << 10;
 /// The oldest kernel whose io_uring has what is used, as (major, minor).
 const KERNEL_MIN: (u32, u32) = (5, 8);
-/// Descriptors a core needs beyond its clients: rings, listeners, event descriptors, peers.
+/// Descriptors a core needs beyond its clients: rings, listeners, event descriptors, files.
 const DESCRIPTORS_PER_CORE: u64 = 64;
+/// Connections of a link at most: one for its turns, and one for the bulk of either end.
+const DESCRIPTORS_PER_LINK_MAX: u64 = 3;
 /// Descriptors the process needs beyond its cores: the control port, logs, files.
 const DESCRIPTORS_RESERVED: u64 = 64;
 
@@ -123,7 +125,11 @@ pub struct Allowance {
 ///
 /// # Errors
 /// The first thing that is missing.
-pub fn check_host(cores: u16, connections: usize) -> Result<Allowance, StartupError> {
+pub fn check_host(
+    cores: u16,
+    members: usize,
+    connections: usize,
+) -> Result<Allowance, StartupError> {
     check_kernel(&kernel_release())?;
     let (_, locked) = raise_limit(libc::RLIMIT_MEMLOCK);
     if locked < LOCKED_MEMORY_BYTES_MIN {
@@ -131,19 +137,25 @@ pub fn check_host(cores: u16, connections: usize) -> Result<Allowance, StartupEr
     }
     check_io_uring()?;
     let (_, files) = raise_limit(libc::RLIMIT_NOFILE);
-    allow_connections(files, cores, connections)
+    allow_connections(files, cores, members, connections)
 }
 
+/// Clients must not take the descriptors of links that are down: those could not come up again.
+/// Other nodes are taken to have as many cores as this one.
 fn allow_connections(
     files: u64,
     cores: u16,
+    members: usize,
     connections: usize,
 ) -> Result<Allowance, StartupError> {
-    let own = DESCRIPTORS_RESERVED + DESCRIPTORS_PER_CORE * u64::from(cores);
+    let links = u64::from(cores).pow(2) * (members as u64).saturating_sub(1);
+    let own = DESCRIPTORS_RESERVED + DESCRIPTORS_PER_CORE * u64::from(cores) + links;
     if files <= own {
         return Err(StartupError::OpenFiles { have: files, need: own + 1 });
     }
-    let room = usize::try_from(files - own).unwrap_or(usize::MAX);
+    // Not every link gets connections for bulk, so they leave half of the rest to clients.
+    let bulk = ((DESCRIPTORS_PER_LINK_MAX - 1) * links).min((files - own) / 2);
+    let room = usize::try_from(files - own - bulk).unwrap_or(usize::MAX);
     if room < connections {
         tracing::warn!(
             wanted = connections,
@@ -293,10 +305,14 @@ mod tests {
 
     #[test]
     fn connections_are_limited_to_the_descriptors_there_are() {
-        let allowed = |files, wanted| allow_connections(files, 2, wanted).map(|a| a.connections);
+        let allowed = |files, wanted| allow_connections(files, 2, 1, wanted).map(|a| a.connections);
         assert_eq!(allowed(20_000, 10_000).expect("room"), 10_000);
         assert_eq!(allowed(1_024, 10_000).expect("some room"), 1_024 - 192);
         assert!(allowed(192, 10_000).is_err());
+        let beside_links = |files| allow_connections(files, 64, 3, 1 << 20).map(|a| a.connections);
+        assert_eq!(beside_links(65_536).expect("room"), 65_536 - 65 * 64 - 24_576);
+        assert_eq!(beside_links(65 * 64 + 8_192 + 200).expect("some room"), 100);
+        assert!(beside_links(65 * 64 + 8_192).is_err());
     }
 
     #[test]

@@ -510,7 +510,7 @@ fn one_connection_too_many_is_told_so_and_the_others_stay() {
 
 #[test]
 fn two_thousand_connections_are_served_side_by_side() {
-    crate::startup::check_host(1, 1).expect("a host that can");
+    crate::startup::check_host(1, 1, 1).expect("a host that can");
     let node = Plan::single().start(1);
     let mut streams: Vec<_> = (0..2_000).map(|_| node.connect()).collect();
     for (number, stream) in streams.iter_mut().enumerate() {
