@@ -30,6 +30,7 @@ use shards::request::RequestBatch;
 use super::Shared;
 use super::backlog::Backlog;
 use super::corks::CORKED_BYTES_MAX;
+use super::handshakes::Party;
 use super::held_input::{HeldInput, Source};
 use super::linger::linger;
 use super::shares::Standing;
@@ -740,7 +741,7 @@ impl Consumer for Parser<'_, '_> {
 
 /// Serves one connection until it ends.
 pub async fn serve_client(shared: Rc<Shared>, id: ConnectionId, stream: Rc<Stream>) {
-    let ticket = shared.handshakes.ticket();
+    let ticket = shared.handshakes.ticket(Party::Client);
     loop {
         let next = match stream.is_shaking_hands() {
             true => shared.handshakes.step(ticket, || shared.read_client(id)).await,

@@ -1,13 +1,14 @@
-//! How much of a core's time TLS handshakes of clients get at once.
+//! How much of a core's time TLS handshakes get at once.
 //!
 //! A handshake takes a signature, which is up to some milliseconds, and clients come back by the
 //! thousand when a node has failed or an application was deployed. A core that did all that are
 //! ready would be deaf for longer than an election timeout. So between two looks at its sockets it
-//! begins them for [`SPAN`] only, and the others wait in line. A core with nothing else to do looks
-//! again at once, and does as many in a second as it can.
+//! begins them for a short span only, and the others wait in line. A core with nothing else to do
+//! looks again at once, and does as many in a second as it can; a busy one gives them a third of
+//! its time.
 //!
-//! Who has connected first goes first, with each of his steps: behind the others he would be late
-//! for the last one, and his signature made in vain.
+//! Other nodes go first. Of clients, who has connected first does, with each of his steps: behind
+//! the others he would be late for the last one, and his signature made in vain.
 //!
 //! The line is no longer than there are connections, and those have a deadline for the handshake.
 
@@ -16,37 +17,59 @@ use std::collections::BTreeMap;
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
-/// For how long steps of handshakes begin between two looks.
-const SPAN: Duration = Duration::from_micros(500);
+/// For how long steps of handshakes begin between two looks, at least and at most.
+const SPAN_MIN: Duration = Duration::from_micros(500);
+const SPAN_MAX: Duration = Duration::from_millis(10);
 /// Connections of the line that are woken at once: more than there is time for, as a rule.
-const CALLS_MAX: usize = 32;
+const CALLS_MAX: usize = 64;
+
+/// Who is at the other end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Party {
+    /// Another node.
+    Node,
+    /// A client.
+    Client,
+}
 
 /// A connection's place in the line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Ticket(u64);
+pub struct Ticket(Party, u64);
 
 /// See the module's description.
 #[derive(Debug, Default)]
 pub struct Handshakes {
+    /// What steps have taken since the last look, and what they may take beyond [`SPAN_MIN`].
     spent: Cell<Duration>,
+    granted: Cell<Duration>,
+    /// When that look was, if anybody stood in line then.
+    renewed_at: Cell<Option<Instant>>,
     tickets: Cell<u64>,
     line: RefCell<BTreeMap<Ticket, Waker>>,
 }
 
+/// Leaves the line also for who gives up: nobody behind him would go on otherwise.
+struct InLine<'a>(&'a Handshakes, Ticket);
+
+impl Drop for InLine<'_> {
+    fn drop(&mut self) {
+        self.0.line.borrow_mut().remove(&self.1);
+    }
+}
+
 impl Handshakes {
     /// The place of a new connection.
-    pub fn ticket(&self) -> Ticket {
-        Ticket(self.tickets.replace(self.tickets.get() + 1))
+    pub fn ticket(&self, party: Party) -> Ticket {
+        Ticket(party, self.tickets.replace(self.tickets.get() + 1))
     }
 
-    /// Takes a step of a handshake when there is time for it. The future must not be dropped
-    /// before that: it would keep its place, and nobody behind it would go on.
+    /// Takes a step of a handshake when there is time for it.
     pub async fn step<T>(&self, ticket: Ticket, step: impl FnOnce() -> T) -> T {
+        let _in_line = InLine(self, ticket);
         std::future::poll_fn(|context| {
             let mut line = self.line.borrow_mut();
             let is_first = line.first_key_value().is_none_or(|(first, _)| ticket <= *first);
-            if is_first && self.spent.get() < SPAN {
-                line.remove(&ticket);
+            if is_first && self.spent.get() < SPAN_MIN.max(self.granted.get()) {
                 return Poll::Ready(());
             }
             line.insert(ticket, context.waker().clone());
@@ -59,11 +82,15 @@ impl Handshakes {
         outcome
     }
 
-    /// The core is about to look at its sockets. Returns whether anybody was woken.
+    /// The core is about to look at its sockets. Returns whether anybody was woken. `now` is asked
+    /// only if so.
     #[inline]
-    pub fn renew(&self) -> bool {
-        self.spent.set(Duration::ZERO);
+    pub fn renew(&self, now: impl FnOnce() -> Instant) -> bool {
         let line = self.line.borrow();
+        let (spent, now) = (self.spent.take(), (!line.is_empty()).then(now));
+        let passed = self.renewed_at.replace(now).zip(now).map(|(last, now)| now - last);
+        let of_others = passed.unwrap_or_default().saturating_sub(spent);
+        self.granted.set(SPAN_MAX.min(of_others / 2));
         line.values().take(CALLS_MAX).for_each(Waker::wake_by_ref);
         !line.is_empty()
     }
@@ -72,13 +99,14 @@ impl Handshakes {
 #[cfg(test)]
 mod tests {
     use std::rc::Rc;
+    use std::task::Context;
 
     use super::*;
     use crate::net::runtime::{let_others_run, on_an_executor, spawn};
 
     fn sign() {
         let began = Instant::now();
-        while began.elapsed() < SPAN {}
+        while began.elapsed() < SPAN_MIN {}
     }
 
     #[test]
@@ -89,7 +117,7 @@ mod tests {
                 (Rc::new(Handshakes::default()), Rc::new(RefCell::new(vec![])));
             for client in 0..CLIENTS {
                 let (handshakes, steps) = (handshakes.clone(), steps.clone());
-                let ticket = handshakes.ticket();
+                let ticket = handshakes.ticket(Party::Client);
                 spawn(async move {
                     for _ in 0..2 {
                         handshakes.step(ticket, sign).await;
@@ -97,12 +125,34 @@ mod tests {
                     }
                 });
             }
+            let now = Instant::now();
             for looks in 1..=2 * CLIENTS {
                 assert!(let_others_run(8).await, "who waits in line does not run");
                 assert_eq!(steps.borrow().len(), looks);
-                assert_eq!(handshakes.renew(), looks < 2 * CLIENTS);
+                assert_eq!(handshakes.renew(|| now), looks < 2 * CLIENTS);
             }
             assert!(steps.borrow().is_sorted(), "{steps:?}");
         });
+    }
+
+    #[test]
+    fn nodes_go_first_who_gives_up_keeps_no_place_and_a_busy_core_has_more_time_at_once() {
+        let (handshakes, context) =
+            (Handshakes::default(), &mut Context::from_waker(Waker::noop()));
+        let step = |party| Box::pin(handshakes.step(handshakes.ticket(party), || {}));
+        let mut steps = [Party::Client, Party::Client, Party::Node].map(step);
+        handshakes.spent.set(SPAN_MIN);
+        assert!(steps.iter_mut().all(|step| step.as_mut().poll(context).is_pending()));
+        let (now, [first, mut second, mut node]) = (Instant::now(), steps);
+        drop(first);
+        handshakes.renew(|| now);
+        handshakes.renew(|| now + 4 * SPAN_MAX);
+        handshakes.spent.set(2 * SPAN_MIN);
+        assert!(second.as_mut().poll(context).is_pending());
+        assert!(node.as_mut().poll(context).is_ready());
+        handshakes.spent.set(SPAN_MAX);
+        assert!(second.as_mut().poll(context).is_pending());
+        handshakes.spent.set(2 * SPAN_MIN);
+        assert!(second.as_mut().poll(context).is_ready());
     }
 }

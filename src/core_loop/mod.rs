@@ -59,6 +59,7 @@ use shards::ids::{Address, NodeId};
 use socket2::Socket;
 use sockets::SocketRing;
 
+pub use handshakes::{Handshakes, Party};
 pub use seats::Seats;
 pub use signal::Signal;
 pub use state::NodeBoard;
@@ -92,7 +93,6 @@ use crate::waiting::Waiting;
 use client::{Flushed, Next, serve_client, write_on};
 use corks::Corks;
 use gate::Gate;
-use handshakes::Handshakes;
 use log::{LogPort, write_log};
 use refusal::{REFUSALS_MAX, turn_away};
 use rest::Rest;
@@ -167,8 +167,8 @@ pub struct Shared {
     pub sockets: Rc<ReadySet>,
     /// What they are encrypted with, if they are.
     pub certificates: Option<Certificates>,
-    /// Clients that have yet to agree on that.
-    handshakes: Handshakes,
+    /// Those that have yet to agree on that.
+    pub handshakes: Handshakes,
     /// Whether they are looked at now.
     gate: Gate,
     /// When the engine wants its next turn, in nanoseconds of the monotonic clock.

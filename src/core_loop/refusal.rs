@@ -31,8 +31,11 @@ pub async fn turn_away(shared: Rc<Shared>, socket: Socket) {
     }
     if let Ok(stream) = Stream::new(socket, &shared.sockets) {
         let mut first = Vec::new();
-        let received =
-            with_deadline(FIRST_BYTE_DEADLINE, receive_some(&stream, &mut first, usize::MAX)).await;
+        let received = with_deadline(
+            FIRST_BYTE_DEADLINE,
+            receive_some(&shared.handshakes, &stream, &mut first, usize::MAX),
+        )
+        .await;
         let has_ended = matches!(received, Some(Err(_)));
         let speaks_resp = !matches!(first.first(), Some(&(BINARY_REQUEST_MAGIC | TLS_HANDSHAKE)));
         if !has_ended && speaks_resp {

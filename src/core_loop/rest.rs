@@ -85,7 +85,7 @@ impl Rest {
                 yielding.yield_cpu();
             }
             let log_is_due = shared.log_is_due();
-            let has_called = shared.handshakes.renew();
+            let has_called = shared.handshakes.renew(Instant::now);
             let looked = self.look(&shared, is_quiet && !log_is_due && !is_polling && !has_called);
             has_worked = looked == Look::Found;
             if log_is_due && company.is_complete(has_worked) {

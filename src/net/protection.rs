@@ -81,6 +81,10 @@ impl Protection {
                 *self = Protection::None;
                 return Ok(Transfer::Bytes(count));
             }
+            // Who has given up while he waited in line is not worth a signature.
+            if stream.has_hung_up() {
+                return Ok(Transfer::End);
+            }
             let connection = ServerConnection::new(config.clone()).map_err(io::Error::other)?;
             let mut encryption = Encryption::new(connection);
             encryption.begin_with(bytes);

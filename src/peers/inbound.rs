@@ -82,12 +82,12 @@ async fn greet(shared: &Rc<Shared>, stream: &Rc<Stream>) -> Option<(Hello, Purpo
         false => None,
     };
     let mut bytes = Vec::new();
-    let mut hello = receive_greeting(stream, &mut bytes).await?;
+    let mut hello = receive_greeting(shared, stream, &mut bytes).await?;
     if let Some(number) = challenge {
         HelloReply::Challenged(number).encode(&mut bytes);
         send_all(stream, &bytes)?;
         bytes.clear();
-        hello = receive_greeting(stream, &mut bytes).await?;
+        hello = receive_greeting(shared, stream, &mut bytes).await?;
     }
     match welcome(shared, &hello, challenge.unwrap_or_default()).await {
         // Who has given up waiting must not take the place of his next attempt.
@@ -109,8 +109,8 @@ async fn greet(shared: &Rc<Shared>, stream: &Rc<Stream>) -> Option<(Hello, Purpo
 
 /// Receives a greeting, behind which nothing may come: the sender waits for the answer before it
 /// sends a frame.
-async fn receive_greeting(stream: &Stream, bytes: &mut Vec<u8>) -> Option<Hello> {
-    let hello = with_deadline(GREETING_DEADLINE, receive_hello(stream, bytes)).await??;
+async fn receive_greeting(shared: &Shared, stream: &Stream, bytes: &mut Vec<u8>) -> Option<Hello> {
+    let hello = with_deadline(GREETING_DEADLINE, receive_hello(shared, stream, bytes)).await??;
     bytes.is_empty().then_some(hello)
 }
 
@@ -174,14 +174,16 @@ async fn meet(shared: &Shared, hello: &Hello) -> Result<(), Unwelcome> {
 
 /// Receives a greeting and leaves in `bytes` what came behind it. `None` if something else comes,
 /// or nothing.
-async fn receive_hello(stream: &Stream, bytes: &mut Vec<u8>) -> Option<Hello> {
+async fn receive_hello(shared: &Shared, stream: &Stream, bytes: &mut Vec<u8>) -> Option<Hello> {
     loop {
         match Hello::parse(bytes) {
             Ok(Parsed::Complete { item, length }) => {
                 bytes.drain(..length);
                 return Some(item);
             }
-            Ok(Parsed::Incomplete { .. }) => receive_some(stream, bytes, usize::MAX).await.ok()?,
+            Ok(Parsed::Incomplete { .. }) => {
+                receive_some(&shared.handshakes, stream, bytes, usize::MAX).await.ok()?
+            }
             Err(error) => {
                 tracing::debug!(address = ?stream.peer_address(), %error, "not a peer");
                 return None;

@@ -20,7 +20,7 @@ use super::inbound::MEETING_DEADLINE;
 use super::reader::read_turn_lane;
 use super::writer::Written;
 use super::{Need, Pending, SILENCE_DEADLINE, address};
-use crate::core_loop::{Shared, Signal};
+use crate::core_loop::{Handshakes, Party, Shared, Signal};
 use crate::net::protection;
 use crate::net::runtime::{spawn, yield_now};
 use crate::net::stream::{Stream, Transfer, Transport, received};
@@ -269,10 +269,10 @@ async fn connect_and_greet(
         error => error,
     };
     let mut hello = hello;
-    let mut reply = greet(&stream, &hello).await.map_err(by_tls)?;
+    let mut reply = greet(shared, &stream, &hello).await.map_err(by_tls)?;
     if let HelloReply::Challenged(number) = reply {
         hello = shared.state.borrow().peers.hello(to, lane, nonce, Some(number));
-        reply = greet(&stream, &hello).await?;
+        reply = greet(shared, &stream, &hello).await?;
     }
     match reply {
         HelloReply::Challenged(_) => Err(OpenError::Password),
@@ -295,19 +295,19 @@ async fn connect_and_greet(
 }
 
 /// Sends a greeting, and waits for the answer.
-async fn greet(stream: &Stream, hello: &Hello) -> Result<HelloReply, OpenError> {
+async fn greet(shared: &Shared, stream: &Stream, hello: &Hello) -> Result<HelloReply, OpenError> {
     let mut bytes = Vec::new();
     hello.encode(&mut bytes);
     // A new connection has room for a greeting; one that has not is of no use.
     if stream.send(&bytes)? != Transfer::Bytes(bytes.len()) {
         return Err(OpenError::Silent);
     }
-    let reply = with_deadline(GREETING_DEADLINE, receive_reply(stream)).await;
+    let reply = with_deadline(GREETING_DEADLINE, receive_reply(shared, stream)).await;
     reply.unwrap_or(Err(OpenError::Silent))
 }
 
 /// Receives the answer and not a byte more: frames may follow it.
-async fn receive_reply(stream: &Stream) -> Result<HelloReply, OpenError> {
+async fn receive_reply(shared: &Shared, stream: &Stream) -> Result<HelloReply, OpenError> {
     let mut bytes = Vec::new();
     loop {
         if bytes.starts_with(&protection::REFUSAL[..GREETING_HEADER_BYTES]) {
@@ -315,7 +315,9 @@ async fn receive_reply(stream: &Stream) -> Result<HelloReply, OpenError> {
         }
         match HelloReply::parse(&bytes)? {
             Parsed::Complete { item, .. } => return Ok(item),
-            Parsed::Incomplete { needed } => receive_some(stream, &mut bytes, needed).await?,
+            Parsed::Incomplete { needed } => {
+                receive_some(&shared.handshakes, stream, &mut bytes, needed).await?
+            }
         }
     }
 }
@@ -326,14 +328,21 @@ async fn receive_reply(stream: &Stream) -> Result<HelloReply, OpenError> {
 /// # Errors
 /// If the connection ends instead.
 pub async fn receive_some(
+    handshakes: &Handshakes,
     stream: &Stream,
     bytes: &mut Vec<u8>,
     length_max: usize,
 ) -> io::Result<()> {
     let mut buffer = [MaybeUninit::<u8>::uninit(); 512];
     let room = buffer.len().min(length_max - bytes.len());
+    let ticket = handshakes.ticket(Party::Node);
     loop {
-        match stream.receive(&mut buffer[..room])? {
+        let mut receive = || stream.receive(&mut buffer[..room]);
+        let transfer = match stream.is_shaking_hands() {
+            true => handshakes.step(ticket, receive).await,
+            false => receive(),
+        };
+        match transfer? {
             Transfer::Bytes(count) => {
                 // SAFETY: the receive wrote so many bytes at the front.
                 bytes.extend_from_slice(unsafe { received(&buffer[..count]) });
