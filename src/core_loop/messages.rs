@@ -37,8 +37,9 @@ const GATHERED_BYTES_MAX: usize = 32 << 20;
 const TIME_MAX: Duration = Duration::from_millis(1);
 /// How long messages that were handed out wait for those that are still to be.
 pub const GATHERING_TIME: Nanos = Nanos(10_000_000);
-/// Listeners that are sent their messages in one turn: each takes some microseconds.
-pub const SENDS_MAX: usize = 256;
+/// Listeners that are sent their messages in one turn: each takes some microseconds. With fewer,
+/// the other work of so many more turns would make publishers take this core for one that is late.
+pub const SENDS_MAX: usize = if cfg!(test) { 8 } else { 1_024 };
 /// Steps between two looks at the clock.
 const STEPS_MAX: u32 = 32;
 /// How long messages wait for clients that take none.

@@ -228,7 +228,7 @@ impl State {
                     tracing::warn!(%shard, %node, "writes wait no longer for a slow follower");
                 }
                 Event::SnapshotInterrupted(shard, node) => {
-                    tracing::warn!(%shard, %node, "a snapshot begins anew: the disk is nearly full");
+                    tracing::warn!(%shard, %node, "a snapshot begins anew: little room on disk");
                 }
                 Event::Promoted(shard) => {
                     promoted += 1;

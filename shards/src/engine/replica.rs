@@ -601,8 +601,13 @@ impl Replica {
     }
 
     /// Takes a snapshot that has arrived whole, with its Raft message. Says whether it was meant
-    /// for this replica.
-    pub fn receive_snapshot(&mut self, from: NodeId, message: Message, arrived: Arrived) -> bool {
+    /// for this replica. It is left in `arrived` if it is of no use.
+    pub fn receive_snapshot(
+        &mut self,
+        from: NodeId,
+        message: Message,
+        arrived: &mut Option<Arrived>,
+    ) -> bool {
         let is_ours = message.to == self.me.0
             && ReplicaId(message.from).node() == from
             && message.msg_type() == MessageType::MsgSnapshot;
@@ -616,8 +621,9 @@ impl Replica {
         // raft-rs ignores a snapshot of a former term or behind its commit index. What it has
         // accepted and not yet handed out must then stay staged.
         let accepted = self.raw.raft.raft_log.unstable.snapshot.as_ref();
-        if accepted.is_some_and(|snapshot| snapshot.get_metadata().index == index.0) {
-            let Arrived { formation, store, .. } = arrived;
+        if accepted.is_some_and(|snapshot| snapshot.get_metadata().index == index.0)
+            && let Some(Arrived { formation, store, .. }) = arrived.take()
+        {
             self.staged = Some(Staged { index, formation, store: Box::new(store) });
         }
         true

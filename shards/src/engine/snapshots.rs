@@ -29,15 +29,14 @@ impl Core {
     /// Goes on with snapshots that have arrived whole, and gives those that are done to replicas.
     #[cold]
     pub(super) fn finish_snapshots(&mut self) {
-        for Finished { shard, from, ack, arrived } in self.transfers.finish_some() {
+        for Finished { shard, from, ack, mut arrived } in self.transfers.finish_some() {
             self.mark_dirty(shard);
+            let message = arrived.as_ref().and_then(|arrived| frames::decode_raft(&arrived.raft));
             let is_taken =
-                arrived.zip(self.replica_mut(shard)).is_some_and(|(arrived, replica)| {
-                    let message = frames::decode_raft(&arrived.raft);
-                    message.is_some_and(|message| {
-                        replica.receive_snapshot(from.node, message, arrived)
-                    })
+                message.zip(self.replica_mut(shard)).is_some_and(|(message, replica)| {
+                    replica.receive_snapshot(from.node, message, &mut arrived)
                 });
+            arrived.into_iter().for_each(|unused| self.transfers.remains.add(unused.store));
             let ack = if is_taken { ack } else { SnapshotAck::refusing(ack.transfer) };
             self.acknowledge(from, shard, ack);
         }

@@ -3,8 +3,8 @@
 //! A snapshot shows the applied index of the moment when raft-rs decided to send it. It is read
 //! from the store as its chunks leave, with a window of unacknowledged bytes that sets the pace.
 //! The receiver builds the store from the chunks as they arrive, in order; a gap, a stall or a lost
-//! link ends the transfer, and raft-rs tries again. Neither to finish a store nor to give it up
-//! takes a long turn: ten million keys would take as long as an election timeout.
+//! link ends the transfer, and raft-rs tries again. A store is finished in several turns, and so it
+//! is given up, unless it makes no sense: ten million keys take as long as an election timeout.
 //!
 //! A core sends two long snapshots at a time, or many short ones; raft-rs asks for further ones
 //! with each heartbeat. The two go to different cores: a receiver holds each beside the store that

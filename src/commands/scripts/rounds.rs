@@ -358,7 +358,8 @@ impl Rounds {
             }
         }
         line.phase = Phase::Reading;
-        self.due.push_back(shard);
+        // Before the store changes what they share.
+        self.due.push_front(shard);
     }
 
     /// Takes the next steps of lines that can go on: of one, and of more while a round that `began`

@@ -162,7 +162,7 @@ fn no_change_of_members_from_before_a_snapshot_is_applied_behind_it() {
     assert!(replica.receive_snapshot(
         NodeId(2),
         snapshot,
-        Arrived { raft: vec![], formation, store }
+        &mut Some(Arrived { raft: vec![], formation, store })
     ));
     with_courier(|courier| {
         courier.work.begin_turn(&mut Vec::new());

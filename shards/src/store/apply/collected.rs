@@ -138,8 +138,9 @@ impl Store {
         answer.clear();
         answer.shrink_to(KEPT_BYTES_MAX);
         let entry = found.map(|address| self.entries.get(address));
-        if entry.is_some_and(|entry| Kind::of_flags(entry.flags()) != Some(call.kind)) {
-            return Outcome::bare(Status::WrongKind);
+        if let Some(entry) = entry.filter(|entry| Kind::of_flags(entry.flags()) != Some(call.kind))
+        {
+            return Outcome { version: entry.version(), ..Outcome::bare(Status::WrongKind) };
         }
         let (number, place) = match self.ask_entry(entry, &call, now, &mut answer) {
             Ok(found) => found,
