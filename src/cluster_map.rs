@@ -171,7 +171,8 @@ impl ClusterMap {
         })
     }
 
-    fn forget_descriptions(&mut self) {
+    /// Keeps no description. Due once a second, since one of them tells the time.
+    pub fn forget_descriptions(&mut self) {
         self.descriptions = Default::default();
     }
 
@@ -180,7 +181,6 @@ impl ClusterMap {
         if let Some(position) = self.position(node) {
             let looks = &mut self.unlinked_looks[position];
             *looks = if is_up { 0 } else { looks.saturating_add(1) };
-            // Also if nothing has changed: one of them tells the time.
             self.forget_descriptions();
         }
     }

@@ -148,14 +148,14 @@ fn allow_connections(
     members: usize,
     connections: usize,
 ) -> Result<Allowance, StartupError> {
-    let links = u64::from(cores).pow(2) * (members as u64).saturating_sub(1);
-    let own = DESCRIPTORS_RESERVED + DESCRIPTORS_PER_CORE * u64::from(cores) + links;
+    let own = DESCRIPTORS_RESERVED + DESCRIPTORS_PER_CORE * u64::from(cores);
     if files <= own {
         return Err(StartupError::OpenFiles { have: files, need: own + 1 });
     }
-    // Not every link gets connections for bulk, so they leave half of the rest to clients.
-    let bulk = ((DESCRIPTORS_PER_LINK_MAX - 1) * links).min((files - own) / 2);
-    let room = usize::try_from(files - own - bulk).unwrap_or(usize::MAX);
+    let links = u64::from(cores).pow(2) * (members as u64).saturating_sub(1);
+    // That is a guess and the worst case, so clients keep a quarter in any event.
+    let of_links = (DESCRIPTORS_PER_LINK_MAX * links).min((files - own) / 4 * 3);
+    let room = usize::try_from(files - own - of_links).unwrap_or(usize::MAX);
     if room < connections {
         tracing::warn!(
             wanted = connections,
@@ -311,8 +311,7 @@ mod tests {
         assert!(allowed(192, 10_000).is_err());
         let beside_links = |files| allow_connections(files, 64, 3, 1 << 20).map(|a| a.connections);
         assert_eq!(beside_links(65_536).expect("room"), 65_536 - 65 * 64 - 24_576);
-        assert_eq!(beside_links(65 * 64 + 8_192 + 200).expect("some room"), 100);
-        assert!(beside_links(65 * 64 + 8_192).is_err());
+        assert_eq!(beside_links(65 * 64 + 400).expect("some room"), 100);
     }
 
     #[test]

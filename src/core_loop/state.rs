@@ -633,6 +633,7 @@ impl State {
             tracing::error!(overdue, "the engine left requests of closed connections unanswered");
         }
         self.cluster.set_leaders(self.engine.leaders());
+        self.cluster.forget_descriptions();
         for &(node, _) in &self.peers.config().hosts {
             self.cluster.note_link(node, self.peers.is_linked(node));
         }
