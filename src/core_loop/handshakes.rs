@@ -97,14 +97,15 @@ impl Handshakes {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::rc::Rc;
     use std::task::Context;
 
     use super::*;
     use crate::net::runtime::{let_others_run, on_an_executor, spawn};
 
-    fn sign() {
+    /// Takes all the time that there is between two looks.
+    pub fn sign() {
         let began = Instant::now();
         while began.elapsed() < SPAN_MIN {}
     }

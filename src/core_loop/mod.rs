@@ -13,7 +13,8 @@
 //!
 //! One task learns for all others for which of them something has come, and sleeps when there is
 //! nothing ([`rest`]). It does not look at sockets while the core could only gather it ([`gate`]).
-//! Who sends more than the core can do waits for a share of its turns ([`shares`]).
+//! Who sends more than the core can do waits for a share of its turns ([`shares`]), and a
+//! crowd that connects with TLS waits in line ([`handshakes`]).
 //!
 //! It also raises the turn at the engine's next deadline. What a deadline of seconds needs is
 //! looked at once a second.

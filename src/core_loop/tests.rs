@@ -1,6 +1,7 @@
 //! Cores with real sockets: what clients see of connections, and what nodes see of each other.
 
 mod corks;
+mod handshakes;
 mod links;
 
 use std::io::{Read, Write};
