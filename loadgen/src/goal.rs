@@ -31,6 +31,9 @@ const BACKLOG_NS_MAX: f64 = 100e6;
 /// and the part of a trial that comes on top.
 const BACKLOG_SHARE_MAX: f64 = 0.02;
 
+/// Requests of a trial that lie beyond a quantile, at least. With fewer, luck decides.
+const TAIL_REQUESTS_MIN: f64 = 3.0;
+
 /// A figure and the most it may be.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Goal {
@@ -64,6 +67,14 @@ impl Goal {
     /// The longest latency that it allows, if it is about one.
     pub fn latency(&self) -> Option<Duration> {
         (!self.is_about_errors()).then(|| Duration::from_nanos(self.most as u64))
+    }
+
+    /// How many requests a run needs to tell whether it is met.
+    pub(crate) fn requests_min(&self) -> f64 {
+        match self.figure {
+            Figure::Quantile(part) if part < 1.0 => (TAIL_REQUESTS_MIN / (1.0 - part)).round(),
+            _ => 0.0,
+        }
     }
 
     /// How a run misses it; nothing if the run meets it.

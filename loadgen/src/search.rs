@@ -4,6 +4,9 @@
 //! one meets them), then the gap is bisected until it is narrow enough. The number of trials is
 //! bounded, and each of them ends by itself, so the search does, too.
 //!
+//! A quantile says nothing where hardly a request lies beyond it, and halving would end at a rate
+//! at which a trial is lucky. So trials at low rates last longer, and lower ones are not tried.
+//!
 //! A trial that missed a goal while the generator itself was late or had no core to run on says
 //! nothing about the server. It is made once more; if that says no more, the rate bounds the
 //! search as one that was missed does, but the outcome names the generator as what bounds it.
@@ -24,6 +27,10 @@ use crate::shape::{RATE_MAX, Shape};
 
 /// Lowest rate that is tried, in requests a second.
 const RATE_MIN: f64 = 1.0;
+/// How long a trial is unless the options say so.
+const TRIAL_DURATION: Duration = Duration::from_secs(3);
+/// How many times as long it may be for the sake of a quantile.
+const STRETCH_MAX: f64 = 10.0;
 /// Part of a core's time, waits for one included, above which a trial that missed its goals is
 /// the generator's.
 const BUSY_SHARE: f64 = 0.9;
@@ -74,13 +81,15 @@ struct Bisection {
     met: Option<f64>,
     missed: Option<(f64, BoundedBy)>,
     next: f64,
+    rate_min: f64,
     precision: f64,
     attempts: u32,
 }
 
 impl Bisection {
-    fn new(start: f64, precision: f64) -> Bisection {
-        Bisection { met: None, missed: None, next: start, precision, attempts: 0 }
+    fn new(start: f64, rate_min: f64, precision: f64) -> Bisection {
+        let next = start.max(rate_min);
+        Bisection { met: None, missed: None, next, rate_min, precision, attempts: 0 }
     }
 
     /// The rate of the next trial; nothing once more trials would not tell more.
@@ -88,7 +97,7 @@ impl Bisection {
         match (self.met, self.missed) {
             (Some(met), Some((missed, _))) if missed <= met * (1.0 + self.precision) => None,
             (Some(met), None) if met >= RATE_MAX => None,
-            (None, Some((missed, _))) if missed <= RATE_MIN => None,
+            (None, Some((missed, _))) if missed <= self.rate_min => None,
             _ => Some(self.next),
         }
     }
@@ -110,7 +119,7 @@ impl Bisection {
         self.next = match (self.met, self.missed) {
             (Some(met), Some((missed, _))) => (met + missed) / 2.0,
             (Some(met), None) => (met * 2.0).min(RATE_MAX),
-            (None, Some((missed, _))) => (missed / 2.0).max(RATE_MIN),
+            (None, Some((missed, _))) => (missed / 2.0).max(self.rate_min),
             (None, None) => rate,
         };
     }
@@ -219,6 +228,8 @@ pub struct Outcome {
     pub goals: Vec<String>,
     /// The highest rate that met all goals, in requests a second.
     pub rate: Option<f64>,
+    /// The lowest at which a trial has enough requests for the goals.
+    pub rate_min: f64,
     /// What keeps it from being higher.
     pub bounded_by: BoundedBy,
     /// Why the next trial could not be made, if that ended the search.
@@ -252,6 +263,11 @@ impl Outcome {
         };
         match (self.rate, self.bounded_by, &self.error) {
             (.., Some(error)) => format!("{rate}\nthe next trial could not be made: {error}\n"),
+            (None, BoundedBy::Server, _) if self.rate_min > RATE_MIN => format!(
+                "{rate}\nbelow {:.0} op/s a trial has too few requests to tell: a longer \
+                 --duration lets the search go on\n",
+                self.rate_min
+            ),
             (None, BoundedBy::Server, _) => format!("{rate}\n"),
             _ => format!("{rate}\n{bound}\n"),
         }
@@ -269,9 +285,9 @@ impl Outcome {
 /// Searches for the highest rate that meets the goals, with trials that are runs of `options` in
 /// an open loop, and calls `progress` after each of them. Keys are loaded once.
 ///
-/// It takes at most `trials_max` times the warm-up, the duration and the timeout of a trial, and
-/// what connecting and loading the keys takes. `options.stop` ends it after the trial under way,
-/// which does not count.
+/// It takes at most `trials_max` times the warm-up, ten times the duration and the timeout of a
+/// trial, and what connecting and loading the keys takes. `options.stop` ends it after the trial
+/// under way, which does not count.
 ///
 /// # Errors
 /// If the options make no sense or the first trial could not be made.
@@ -288,13 +304,16 @@ pub fn search(
     let late_after = goals.iter().filter_map(Goal::latency).map(|most| most / 10).min();
     let mut options = options.clone();
     options.late_after = late_after.unwrap_or(options.late_after).min(options.late_after);
-    let mut bisection = Bisection::new(search.start, search.precision);
+    let requests_min = goals.iter().map(Goal::requests_min).fold(0.0, f64::max);
+    let longest_s = STRETCH_MAX * options.duration.unwrap_or(TRIAL_DURATION).as_secs_f64();
+    let rate_min = (requests_min / longest_s.max(f64::MIN_POSITIVE)).clamp(RATE_MIN, RATE_MAX);
+    let mut bisection = Bisection::new(search.start, rate_min, search.precision);
     let (mut trials, mut error) = (Vec::new(), None);
     while let Some(rate) = bisection.next() {
         if trials.len() >= search.trials_max as usize || is_stopped(&options) {
             break;
         }
-        let next = at_rate(&options, rate);
+        let next = at_rate(&options, rate, requests_min);
         // With the keys of the trial before, a cache would only be written over.
         options.earlier_requests += requests_max(&next, rate);
         let report = match run(next, &mut |_| {}) {
@@ -325,6 +344,7 @@ pub fn search(
         version: env!("CARGO_PKG_VERSION").into(),
         goals: goals.iter().map(ToString::to_string).collect(),
         rate: bisection.met,
+        rate_min,
         bounded_by: bisection.bounded_by(),
         error,
         trials,
@@ -347,14 +367,17 @@ impl SearchOptions {
     }
 }
 
-fn at_rate(options: &Options, rate: f64) -> Options {
+/// A trial that is long enough for so many requests.
+fn at_rate(options: &Options, rate: f64, requests_min: f64) -> Options {
+    let usual = options.duration.unwrap_or(TRIAL_DURATION);
+    let needed_s = (requests_min / rate).min(STRETCH_MAX * usual.as_secs_f64());
     let arrivals = match options.pacing {
         Pacing::Open { arrivals, .. } => arrivals,
         Pacing::Closed | Pacing::Recorded { .. } => crate::arrivals::Arrivals::default(),
     };
     Options {
         pacing: Pacing::Open { shape: Shape::Constant(rate), arrivals },
-        duration: Some(options.duration.unwrap_or(Duration::from_secs(3))),
+        duration: Some(usual.max(Duration::try_from_secs_f64(needed_s).unwrap_or(usual))),
         requests: None,
         ..options.clone()
     }
@@ -378,7 +401,7 @@ mod tests {
     /// Searches a server that meets the goals up to `capacity`, through a generator that can tell
     /// up to `reach`. Returns what was found and the number of trials.
     fn find(start: f64, capacity: f64, reach: f64) -> (Option<f64>, BoundedBy, u32) {
-        let mut bisection = Bisection::new(start, 0.05);
+        let mut bisection = Bisection::new(start, RATE_MIN, 0.05);
         let mut trials = 0;
         while let Some(rate) = bisection.next() {
             bisection.judge(match rate {
@@ -396,7 +419,8 @@ mod tests {
     /// was sent so late.
     fn verdict(goal: &str, max_ms: u64, in_time: u32, late_ms: u64) -> Verdict {
         let address = "127.0.0.1:1".parse().expect("an address");
-        let options = at_rate(&Options::new(vec![address], crate::options::Mode::Resp), 1000.0);
+        let options = Options::new(vec![address], crate::options::Mode::Resp);
+        let options = at_rate(&options, 1000.0, 0.0);
         let mut report = Report::new(&options);
         (report.all.count, report.all.max_ns) = (1000, max_ms * 1_000_000);
         (report.measured_s, report.throughput) = (1.0, f64::from(in_time));
@@ -453,7 +477,7 @@ mod tests {
 
     #[test]
     fn a_rate_at_which_the_generator_was_late_once_is_tried_again() {
-        let mut bisection = Bisection::new(1000.0, 0.05);
+        let mut bisection = Bisection::new(1000.0, RATE_MIN, 0.05);
         bisection.judge(Verdict::GeneratorLimited);
         assert_eq!(bisection.next(), Some(1000.0));
         bisection.judge(Verdict::Met);

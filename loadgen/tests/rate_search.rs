@@ -75,6 +75,19 @@ fn a_server_that_meets_a_goal_at_no_rate_is_said_to() {
 }
 
 #[test]
+fn no_quantile_is_judged_by_a_trial_that_has_too_few_requests_for_it() {
+    let (server, _) = server(&[]);
+    let wanted = SearchOptions { goals: vec!["p99=1s".parse().expect("a goal")], ..goals(30) };
+    let outcome = search(&short(&server), &wanted, &mut |_| {}).expect("an outcome");
+    let rates: Vec<_> = outcome.trials.iter().map(|trial| trial.rate).collect();
+    assert_eq!(rates, [1000.0, 500.0, 300.0]);
+    for trial in &outcome.trials {
+        assert!(trial.report.failed() > 200, "{}", trial.line());
+    }
+    assert!(outcome.render().contains("below 300 op/s"), "{}", outcome.render());
+}
+
+#[test]
 fn the_search_ends_with_its_trials() {
     let (server, trials) = server(&[true; 50]);
     let outcome = search(&short(&server), &goals(4), &mut |_| {}).expect("an outcome");
