@@ -246,14 +246,15 @@ fn over_time(
     figure: impl Fn(&SecondSummary) -> Option<f64>,
 ) -> Line {
     let middle = |row: &SecondSummary| (row.start_s + row.end_s) / 2.0;
-    let rows = report.seconds.iter().filter(|row| row.phase != "drain");
+    let rows = report.seconds.iter();
     Line { name, points: rows.filter_map(|row| Some((middle(row), figure(row)?))).collect() }
 }
 
 fn throughput(reports: &[Named<'_>]) -> Chart {
     let mut lines = Vec::new();
     for Named { name, report } in reports {
-        let has_rate = report.has_rate();
+        let is_long_enough = report.has_rate();
+        let has_rate = |row: &SecondSummary| row.phase != "drain" && is_long_enough(row);
         lines.push(over_time((*name).to_owned(), report, |row| has_rate(row).then_some(row.rate)));
         let has_times = report.trace.as_ref().is_some_and(|trace| trace.speed.is_some());
         if report.setting.shape.is_some() || has_times {
@@ -271,6 +272,7 @@ fn throughput(reports: &[Named<'_>]) -> Chart {
     }
 }
 
+/// It goes on behind the load: what a stall at the end has held up is answered there.
 fn latency(reports: &[Named<'_>]) -> Chart {
     let some = |nanoseconds: u64| (nanoseconds > 0).then(|| ms(nanoseconds));
     let lines = match reports {
@@ -401,5 +403,27 @@ fn shard_chart(report: &Report) -> Chart {
         y: Axis::Linear,
         lines: report.shards.iter().map(line).collect(),
         marks: report.events.iter().map(|event| (event.at_s, event.what.clone())).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::options::{Mode, Options};
+    use crate::record::{Interval, Phase};
+    use crate::second::Second;
+
+    #[test]
+    fn what_is_answered_behind_the_load_is_in_the_chart_of_latencies_and_not_in_that_of_rates() {
+        let address = "127.0.0.1:1".parse().expect("an address");
+        let mut report = Report::new(&Options::new(vec![address], Mode::Resp));
+        for (phase, start_ns) in [(Phase::Measured, 0), (Phase::Drain, 1_000)] {
+            let mut part = Interval { end_ns: start_ns + 1_000, ..Interval::new(phase, start_ns) };
+            part.reads.saturating_record(500);
+            report.add(&Second::merge(&[&part], std::time::UNIX_EPOCH).expect("a part"), 0);
+        }
+        let reports = [Named { name: "run", report: &report }];
+        let points = |chart: Chart| chart.lines[0].points.len();
+        assert_eq!((points(latency(&reports)), points(throughput(&reports))), (2, 1));
     }
 }

@@ -68,6 +68,8 @@ pub struct Counts {
     pub lost_unknown: u64,
     /// Requests that were due and never sent.
     pub unsent: u64,
+    /// Requests that the warm-up left over and that got no reply. They count nowhere else.
+    pub carried_lost: u64,
     /// Requests whose reply was malformed, of the wrong kind, or not the value written.
     pub malformed: u64,
     /// Values whose length is not what this run writes: another run's data.
@@ -117,6 +119,7 @@ impl Counts {
             (&mut self.connects_failed, other.connects_failed),
             (&mut self.connections_lost, other.connections_lost),
             (&mut self.timeouts, other.timeouts),
+            (&mut self.carried_lost, other.carried_lost),
             (&mut self.redirects, other.redirects),
             (&mut self.maps, other.maps),
             (&mut self.bytes_sent, other.bytes_sent),
@@ -319,10 +322,11 @@ impl Recorder {
 
     /// A request failed.
     pub fn failed(&mut self, failure: Failure<'_>, intended_ns: u64) {
+        let counts = &mut self.interval.counts;
         if intended_ns < self.belongs_from_ns {
+            counts.carried_lost += u64::from(matches!(failure, Failure::Lost(_)));
             return;
         }
-        let counts = &mut self.interval.counts;
         match failure {
             Failure::Refused { class, code, text } => {
                 match class {

@@ -30,6 +30,8 @@ const LATE_SHARE: f64 = 0.01;
 const CURVE_POINTS_PER_DECADE: f64 = 20.0;
 /// Shortest measurement of which the CPU time is judged, in seconds.
 const MEASURED_S_MIN: f64 = 0.5;
+/// What the warm-up left over is worth a warning if it took one part in so many of the measurement.
+const HIDDEN_PARTS: u64 = 100;
 
 /// How latencies are distributed, in nanoseconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -335,6 +337,9 @@ pub struct Report {
     measured_end_ns: u64,
     #[serde(skip)]
     gave_up: bool,
+    /// The longest latency of the requests that the warm-up left over.
+    #[serde(skip)]
+    carried_ns_max: u64,
     #[serde(skip)]
     start_ns: Option<u64>,
     #[serde(skip)]
@@ -444,6 +449,7 @@ impl Report {
             measured_ns: 0,
             measured_end_ns: 0,
             gave_up: false,
+            carried_ns_max: 0,
             start_ns: None,
             stage_sums: Vec::new(),
         }
@@ -470,6 +476,7 @@ impl Report {
             sum.add(parts);
         }
         self.counts.add(&second.counts);
+        self.carried_ns_max = self.carried_ns_max.max(second.carried.max());
         if second.phase == Phase::Measured {
             self.done_in_time += second.done();
             self.measured_ns += second.length_ns;
@@ -543,6 +550,22 @@ impl Report {
         self.generator.is_bottleneck = !limits.is_empty();
         self.warnings = limits;
         self.warnings.extend(self.warn());
+        self.warnings.extend(self.hidden_stall());
+    }
+
+    /// A stall that begins in the warm-up catches all that a closed loop has in flight. Then no
+    /// measured request shows it, however long it lasts.
+    fn hidden_stall(&self) -> Option<String> {
+        let usual_ns = (2 * self.all.max_ns).max(self.measured_ns / HIDDEN_PARTS);
+        let fate = match self.counts.carried_lost {
+            0 if self.carried_ns_max <= usual_ns => return None,
+            0 => format!("took up to {}", milliseconds(self.carried_ns_max)),
+            lost => format!("got no reply ({lost} of them)"),
+        };
+        Some(format!(
+            "requests that were under way when the warm-up ended {fate}: a stall that began there \
+             is missing from latencies and errors"
+        ))
     }
 
     /// Nothing was answered from this time on, so it is no part of what was measured.

@@ -108,6 +108,23 @@ fn a_closed_loop_sees_a_stall_once_per_request_in_flight() {
     assert!((1..=in_flight).contains(&waited), "{waited} requests waited");
 }
 
+/// A closed loop one of whose first requests takes longer than the warm-up.
+fn stalled_in_the_warm_up(timeout: Duration) -> Report {
+    let (server, _) = stalling_server(5, Duration::from_millis(1_500));
+    let (warmup, duration) = (Duration::from_millis(300), Some(Duration::from_secs(2)));
+    let base = options(&server, Mode::Resp);
+    measure(Options { connections: 1, requests: None, warmup, duration, timeout, ..base })
+}
+
+#[test]
+fn a_stall_that_catches_a_closed_loop_in_its_warm_up_is_told() {
+    for (timeout_ms, fate) in [(5_000, "ended took up to"), (1_000, "ended got no reply")] {
+        let report = stalled_in_the_warm_up(Duration::from_millis(timeout_ms));
+        let is_told = report.warnings.iter().any(|warning| warning.contains(fate));
+        assert!(is_told || report.all.max_ns > 700_000_000, "{:?}", report.warnings);
+    }
+}
+
 #[test]
 fn a_closed_loop_makes_exactly_the_requests_it_was_asked_for() {
     let store = Arc::new(Store::default());

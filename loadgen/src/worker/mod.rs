@@ -47,8 +47,12 @@ const CHECK_INTERVAL_NS: u64 = 10_000_000;
 /// The first wait before connecting again, or before writing keys again that were refused; it
 /// doubles with each failure, up to the next.
 const BACKOFF_NS_MIN: u64 = 20_000_000;
-/// The longest such wait.
-const BACKOFF_NS_MAX: u64 = 1_000_000_000;
+/// The longest such wait for a server that refuses keys,
+const REST_NS_MAX: u64 = 1_000_000_000;
+/// and for one that is out of reach. It is part of the latency of what is due meanwhile.
+const RECONNECT_NS_MAX: u64 = 100_000_000;
+/// With many connections it is longer, or the thread would do nothing but fail to connect.
+const RECONNECT_NS_PER_CONNECTION: u64 = 200_000;
 /// How long one attempt to connect may take.
 const CONNECT_NS_MAX: u64 = 2_000_000_000;
 /// Requests in flight per connection while keys are loaded, at least.
@@ -496,14 +500,19 @@ impl<W: Wire> Worker<W> {
 
     fn not_opened(&mut self, index: usize, now_ns: u64) {
         self.sink.record.counts().connects_failed += 1;
-        let retry_at_ns = now_ns + self.backoff_ns(self.connections[index].attempts);
+        let retry_at_ns = now_ns + self.reconnect_ns(index);
         self.connections[index].close(retry_at_ns);
         self.want_map();
     }
 
-    fn backoff_ns(&mut self, attempts: u32) -> u64 {
+    fn reconnect_ns(&mut self, index: usize) -> u64 {
+        let crowd_ns = self.connections.len() as u64 * RECONNECT_NS_PER_CONNECTION;
+        self.backoff_ns(self.connections[index].attempts, RECONNECT_NS_MAX.max(crowd_ns))
+    }
+
+    fn backoff_ns(&mut self, attempts: u32, most_ns: u64) -> u64 {
         let doublings = attempts.min(10);
-        let backoff_ns = (BACKOFF_NS_MIN << doublings).min(BACKOFF_NS_MAX);
+        let backoff_ns = (BACKOFF_NS_MIN << doublings).min(most_ns);
         backoff_ns / 2 + self.jitter.below(backoff_ns / 2)
     }
 
@@ -511,7 +520,7 @@ impl<W: Wire> Worker<W> {
     fn lost(&mut self, index: usize, broken: &Broken, now_ns: u64) {
         self.sink.record.counts().connections_lost += 1;
         self.delist(index);
-        let retry_at_ns = now_ns + self.backoff_ns(self.connections[index].attempts);
+        let retry_at_ns = now_ns + self.reconnect_ns(index);
         let mut flights = self.connections[index].close(retry_at_ns);
         // From now on they wait for another connection to be made.
         self.connections[index].waiting_since_ns = now_ns;
@@ -556,7 +565,7 @@ impl<W: Wire> Worker<W> {
         }
         let Some(end_ns) = self.rest.end_ns else {
             let attempts = if self.sink.done > self.rest.done { 0 } else { self.rest.attempts + 1 };
-            let end_ns = Some(now_ns + self.backoff_ns(attempts));
+            let end_ns = Some(now_ns + self.backoff_ns(attempts, REST_NS_MAX));
             self.rest = Rest { end_ns, attempts, done: self.sink.done };
             return;
         };
