@@ -16,6 +16,8 @@ import types
 from contestants import ROOT
 
 WARM_UP_SECONDS = 1
+# Contestants are compared by reads that find their keys.
+HIT_RATIO_MIN = 0.99
 # A new log is still being laid out, and never shortened. So long it is written as fast as it can be
 # before the turns.
 AGEING_SECONDS = 3
@@ -84,6 +86,9 @@ def measure_filled(servers, options, *flags, warm_up_seconds=WARM_UP_SECONDS):
     servers.check_running()
     with open(report_file) as file:
         result = figures(json.load(file), cpu, servers.disk_bytes() - disk_bytes_before)
+    if result["hit_ratio"] is not None and result["hit_ratio"] < HIT_RATIO_MIN:
+        raise RuntimeError(f"only {result['hit_ratio']:.0%} of the reads found a value, and misses "
+                           "cost less: give fewer --keys or --value-bytes")
     return {**result, "stolen_share": stolen / max(1, ticks), "settle_seconds": settle_seconds}
 
 
