@@ -3,7 +3,9 @@
 //!
 //! Between each two cores there is one bounded queue in each direction with one sender and one
 //! receiver, so that a core that is slow stands in nobody's way but its own. Each core has one
-//! bell, which is rung behind every frame; it takes everything that waits then.
+//! bell, which is rung behind every frame; it takes everything that waits then. A queue has a lock,
+//! so senders leave a mark beside the bell: being woken costs the same with a hundred siblings as
+//! with one.
 //!
 //! The engine counts on these links never to lose a frame: the answer of a sibling may be the
 //! only news of a write. A frame that finds its queue full is therefore kept by the sender and
@@ -15,6 +17,8 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use shards::ids::CoreIndex;
 
@@ -41,24 +45,56 @@ pub enum Mail {
 pub struct MeshPort {
     bell: Doorbell,
     senders: Vec<Option<Outbound>>,
-    inboxes: Vec<Inbox>,
+    inbox: Inbox,
     kept_frames: usize,
 }
 
-/// Where the frames of one sibling arrive.
-#[derive(Debug)]
+/// Where the frames of all siblings arrive.
+#[derive(Debug, Default)]
 pub struct Inbox {
-    /// The sibling.
-    pub from: CoreIndex,
-    /// The frames.
-    pub frames: flume::Receiver<Mail>,
+    marks: Marks,
+    /// By their senders. There is none from the core itself.
+    queues: Vec<Option<flume::Receiver<Mail>>>,
+}
+
+/// A bit for each core that has sent something since the receiver last looked. It is set behind a
+/// frame and cleared before the frames are taken, so that none is left lying.
+type Marks = Arc<[AtomicU64]>;
+
+const MARKS_PER_WORD: usize = u64::BITS as usize;
+
+impl Inbox {
+    /// Hands over all that has come, what is of one sender in its order.
+    pub fn take_all(&self, mut take: impl FnMut(CoreIndex, Mail)) {
+        for (word, marks) in self.marks.iter().enumerate() {
+            let mut marks = marks.swap(0, Ordering::SeqCst);
+            while marks != 0 {
+                let from = word * MARKS_PER_WORD + marks.trailing_zeros() as usize;
+                marks &= marks - 1;
+                // What a sender adds meanwhile has a mark and a ring of its own.
+                let queue = self.queues[from].iter().flat_map(flume::Receiver::try_iter);
+                queue.take(QUEUE_FRAMES_MAX).for_each(|mail| take(CoreIndex(from as u16), mail));
+            }
+        }
+    }
 }
 
 #[derive(Debug)]
 struct Outbound {
+    from: usize,
     queue: flume::Sender<Mail>,
+    marks: Marks,
     bell: Doorbell,
     kept: VecDeque<Mail>,
+}
+
+impl Outbound {
+    /// Tells the receiver of what is in the queue.
+    fn announce(&self) {
+        let mark = 1 << (self.from % MARKS_PER_WORD);
+        self.marks[self.from / MARKS_PER_WORD].fetch_or(mark, Ordering::SeqCst);
+        self.bell.ring();
+    }
 }
 
 /// The channels of a node with so many cores, by core.
@@ -66,18 +102,22 @@ struct Outbound {
 /// # Errors
 /// If the kernel has no descriptors for the bells.
 pub fn connect(cores: u16) -> io::Result<Vec<MeshPort>> {
-    let port = |bell| MeshPort { bell, senders: vec![], inboxes: vec![], kept_frames: 0 };
+    let cores = usize::from(cores);
+    let port = |bell| {
+        let marks = (0..cores.div_ceil(MARKS_PER_WORD)).map(|_| AtomicU64::new(0)).collect();
+        MeshPort { bell, senders: vec![], inbox: Inbox { marks, queues: vec![] }, kept_frames: 0 }
+    };
     let mut ports: Vec<MeshPort> =
         (0..cores).map(|_| Doorbell::new().map(port)).collect::<io::Result<_>>()?;
     for from in 0..cores {
         for to in 0..cores {
-            let sender = (from != to).then(|| {
-                let (queue, frames) = flume::bounded(QUEUE_FRAMES_MAX);
-                let receiver = &mut ports[usize::from(to)];
-                receiver.inboxes.push(Inbox { from: CoreIndex(from), frames });
-                Outbound { queue, bell: receiver.bell.clone(), kept: VecDeque::new() }
+            let (queue, frames) = (from != to).then(|| flume::bounded(QUEUE_FRAMES_MAX)).unzip();
+            ports[to].inbox.queues.push(frames);
+            let sender = queue.map(|queue| {
+                let (marks, bell) = (ports[to].inbox.marks.clone(), ports[to].bell.clone());
+                Outbound { from, queue, marks, bell, kept: VecDeque::new() }
             });
-            ports[usize::from(from)].senders.push(sender);
+            ports[from].senders.push(sender);
         }
     }
     Ok(ports)
@@ -97,7 +137,7 @@ impl MeshPort {
             return;
         }
         match outbound.queue.try_send(frame) {
-            Ok(()) => outbound.bell.ring(),
+            Ok(()) => outbound.announce(),
             // A sibling that has ended has no use for it: the node is stopping.
             Err(flume::TrySendError::Disconnected(_)) => {}
             Err(flume::TrySendError::Full(frame)) => {
@@ -118,7 +158,7 @@ impl MeshPort {
                     outbound.kept.push_front(frame);
                     break;
                 }
-                outbound.bell.ring();
+                outbound.announce();
                 self.kept_frames -= 1;
             }
         }
@@ -134,9 +174,9 @@ impl MeshPort {
         self.bell.clone()
     }
 
-    /// The receiving ends. They are handed out once; who takes them answers the bell.
-    pub fn take_inboxes(&mut self) -> Vec<Inbox> {
-        std::mem::take(&mut self.inboxes)
+    /// The receiving end. It is handed out once; who takes it answers the bell.
+    pub fn take_inbox(&mut self) -> Inbox {
+        std::mem::take(&mut self.inbox)
     }
 }
 
@@ -151,27 +191,40 @@ mod tests {
 
     #[test]
     fn every_core_reaches_every_other_and_not_itself() {
-        let mut ports = connect(3).expect("channels");
-        for from in 0..3_u8 {
-            for to in (0..3_u16).filter(|&to| to != u16::from(from)) {
-                ports[usize::from(from)].send(CoreIndex(to), Mail::Frame(vec![from]));
-            }
+        const CORES: u16 = 2 * MARKS_PER_WORD as u16 + 2;
+        let mut ports = connect(CORES).expect("channels");
+        let others = |core: u16| (0..CORES).filter(move |&other| other != core);
+        for (from, port) in (0..).zip(&mut ports) {
+            others(from).for_each(|to| port.send(CoreIndex(to), Mail::Frame(vec![from as u8])));
         }
-        for (core, port) in ports.iter_mut().enumerate() {
-            let inboxes = port.take_inboxes();
-            assert_eq!(inboxes.len(), 2);
-            for Inbox { from, frames } in inboxes {
-                assert_ne!(usize::from(from.0), core);
-                assert_eq!(frames.try_recv().map(bytes), Ok(vec![from.0 as u8]));
-                assert!(frames.is_empty());
-            }
+        for (core, port) in (0..).zip(&mut ports) {
+            let mut received = Vec::new();
+            port.take_inbox().take_all(|from, mail| received.push((from.0, bytes(mail))));
+            let expected: Vec<_> = others(core).map(|from| (from, vec![from as u8])).collect();
+            assert_eq!(received, expected);
         }
+    }
+
+    #[test]
+    fn what_is_sent_while_the_receiver_takes_comes_with_its_next_look_at_the_latest() {
+        let mut ports = connect(2).expect("channels");
+        let inbox = ports[1].take_inbox();
+        let mut send = || ports[0].send(CoreIndex(1), Mail::Frame(Vec::new()));
+        send();
+        let mut received = 0;
+        inbox.take_all(|_, _| {
+            received += 1;
+            send();
+        });
+        assert_eq!(received, QUEUE_FRAMES_MAX, "a sender cannot keep it for ever");
+        inbox.take_all(|_, _| received += 1);
+        assert_eq!(received, QUEUE_FRAMES_MAX + 1);
     }
 
     #[test]
     fn frames_beyond_the_queue_are_kept_and_arrive_in_order() {
         let mut ports = connect(2).expect("channels");
-        let inbox = ports[1].take_inboxes().remove(0);
+        let inbox = ports[1].take_inbox();
         let total = QUEUE_FRAMES_MAX * 2 + 3;
         for number in 0..total {
             ports[0].send(CoreIndex(1), Mail::Frame(number.to_le_bytes().to_vec()));
@@ -179,7 +232,9 @@ mod tests {
         }
         let mut received = Vec::new();
         while received.len() < total {
-            received.extend(inbox.frames.drain().map(bytes));
+            let before = received.len();
+            inbox.take_all(|_, mail| received.push(bytes(mail)));
+            assert!(received.len() > before);
             ports[0].send_kept();
         }
         assert!(!ports[0].is_congested());

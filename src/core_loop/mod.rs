@@ -194,7 +194,7 @@ pub struct Shared {
 pub async fn run(start: CoreStart) -> io::Result<()> {
     let nodes: Vec<NodeId> = start.peers.hosts.iter().map(|(node, _)| *node).collect();
     let cores = start.peers.cores;
-    let Assembled { shared, ports, control, writer, rest, inboxes } = assemble(start)?;
+    let Assembled { shared, ports, control, writer, rest, inbox } = assemble(start)?;
     let any_core_port = AcceptHandle::new(ports.any_core, &shared.sockets)?;
     let core_port = AcceptHandle::new(ports.own, &shared.sockets)?;
     let peer_port = AcceptHandle::new(ports.peer, &shared.sockets)?;
@@ -211,7 +211,7 @@ pub async fn run(start: CoreStart) -> io::Result<()> {
     for node in nodes {
         shared.core_count_learned(node, cores);
     }
-    spawn(receive_from_siblings(shared.clone(), inboxes));
+    spawn(receive_from_siblings(shared.clone(), inbox));
     spawn(serve_control(shared.clone(), control, Outside::new(&shared.sockets)?));
     spawn(look_after(shared.clone()));
     spawn(rest.attend(shared.clone()));
@@ -234,7 +234,7 @@ struct Assembled {
     control: flume::Receiver<ControlRequest>,
     writer: Option<LogWriter>,
     rest: Rest,
-    inboxes: Vec<Inbox>,
+    inbox: Inbox,
 }
 
 /// The engine, which goes on with what its log held, and who writes that log.
@@ -259,7 +259,7 @@ fn assemble(start: CoreStart) -> io::Result<Assembled> {
     let disk = writer.as_ref().map(LogWriter::ring);
     let rest = Rest { bell: start.mesh.bell().answer(&sockets)?, disk, busy_poll: start.busy_poll };
     let mut mesh = start.mesh;
-    let inboxes = mesh.take_inboxes();
+    let inbox = mesh.take_inbox();
     let state = State {
         here,
         engine,
@@ -317,7 +317,7 @@ fn assemble(start: CoreStart) -> io::Result<Assembled> {
         complaints: RefCell::default(),
     };
     let (ports, control) = (start.ports, start.control);
-    Ok(Assembled { shared: Rc::new(shared), ports, control, writer, rest, inboxes })
+    Ok(Assembled { shared: Rc::new(shared), ports, control, writer, rest, inbox })
 }
 
 impl Shared {
@@ -609,28 +609,26 @@ async fn look_after_clients(shared: &Shared) {
 }
 
 /// Takes what siblings have sent whenever one of them has rung.
-async fn receive_from_siblings(shared: Rc<Shared>, inboxes: Vec<Inbox>) {
+async fn receive_from_siblings(shared: Rc<Shared>, inbox: Inbox) {
     loop {
         shared.siblings_rang.wait().await;
         let mut state = shared.state.borrow_mut();
         state.begin_input();
-        for inbox in &inboxes {
-            let from = Address { core: inbox.from, ..state.here };
-            for mail in inbox.frames.drain() {
-                match mail {
-                    Mail::Frame(frame) if is_note(&frame) => state.heard.push((from, frame.into())),
-                    Mail::Frame(frame) => {
-                        state.step(Input::Frame { from, bytes: &frame });
-                        state.outputs.recycle(frame);
-                    }
-                    Mail::Wish(wish) => {
-                        let images = wish.grant(&state.engine);
-                        state.mesh.send(from.core, Mail::Images(Box::new(images)));
-                    }
-                    Mail::Images(images) => state.scripts.take_images(*images),
+        inbox.take_all(|core, mail| {
+            let from = Address { core, ..state.here };
+            match mail {
+                Mail::Frame(frame) if is_note(&frame) => state.heard.push((from, frame.into())),
+                Mail::Frame(frame) => {
+                    state.step(Input::Frame { from, bytes: &frame });
+                    state.outputs.recycle(frame);
                 }
+                Mail::Wish(wish) => {
+                    let images = wish.grant(&state.engine);
+                    state.mesh.send(from.core, Mail::Images(Box::new(images)));
+                }
+                Mail::Images(images) => state.scripts.take_images(*images),
             }
-        }
+        });
         shared.turn.raise();
     }
 }
