@@ -43,6 +43,7 @@ pub struct Exchange {
     last_round: u64,
     /// Bytes of these rounds.
     open_bytes: usize,
+    /// Only those who owe something: every turn looks at all of them.
     debtors: BTreeMap<Address, Debtor>,
     outcomes: Vec<Outcome>,
 }
@@ -221,6 +222,9 @@ impl Exchange {
             }
             self.settle(&debt, answers.take_if(|_| is_this).unwrap_or_default());
         }
+        if self.debtors.get(&core).is_some_and(|debtor| debtor.owed.is_empty()) {
+            self.debtors.remove(&core);
+        }
     }
 
     /// The link to a core broke: it will not answer what it was asked.
@@ -370,6 +374,7 @@ mod tests {
         exchange.lost(core(3));
         assert_eq!(ended(&mut exchange), [(3, ":7".to_owned())]);
         assert!(exchange.rounds.is_empty() && exchange.open_bytes == 0);
+        assert!(exchange.debtors.is_empty());
         assert_eq!(exchange.deadline(), None);
     }
 
