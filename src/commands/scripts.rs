@@ -20,8 +20,6 @@ pub mod images;
 pub mod rounds;
 pub mod stage;
 
-use std::sync::Arc;
-
 use proto::resp::request::Arguments;
 use proto::resp::{encode, parse_integer};
 use proto::slot;
@@ -31,7 +29,7 @@ use shards::transaction::TRANSACTION_COMMANDS_MAX;
 use crate::commands::render::Shape;
 use crate::commands::{Execution, errors};
 use crate::scripts::header;
-use crate::scripts::library::{Digest, digest_of};
+use crate::scripts::library::{Digest, Text, digest_of};
 use rounds::{Job, Native, Program};
 
 pub(super) const TOO_MANY: &str = "TRYAGAIN too many scripts wait on this core";
@@ -41,14 +39,16 @@ const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 pub(super) fn evaluate(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>) {
     let text = arguments.at(1);
     let digest = digest_of(text);
-    execution.context.facts.scripts.add(digest, text);
-    run(execution, arguments, (digest, text.into()));
+    let context = &mut *execution.context;
+    let text = context.scripts.texts.add(&context.facts.scripts, digest, text);
+    run(execution, arguments, (digest, text));
 }
 
 /// EVALSHA sha1 numkeys \[key ...\] \[arg ...\]
 pub(super) fn evaluate_digest(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>) {
+    let (texts, library) = (&mut execution.context.scripts.texts, &execution.context.facts.scripts);
     let known = Digest::parse(arguments.at(1))
-        .and_then(|digest| Some((digest, execution.context.facts.scripts.find(digest)?)));
+        .and_then(|digest| Some((digest, texts.find(library, digest)?)));
     match known {
         Some(script) => run(execution, arguments, script),
         None => execution.error(NO_SCRIPT),
@@ -61,7 +61,7 @@ pub(super) fn load(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>) 
     let digest = digest_of(text);
     match execution.context.scripts.lua.compile(digest, text) {
         Ok(()) => {
-            execution.context.facts.scripts.add(digest, text);
+            execution.context.scripts.texts.add(&execution.context.facts.scripts, digest, text);
             execution.answer(|out, _| encode::bulk(out, digest.to_string().as_bytes()));
         }
         Err(error) => execution.error(&error),
@@ -127,7 +127,7 @@ pub(super) fn keys_and_rest<'a>(
 }
 
 /// Puts the script of a client into the line of its shard.
-fn run(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>, script: (Digest, Arc<[u8]>)) {
+fn run(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>, script: (Digest, Text)) {
     let keys = match keys_and_rest(COUNT_PLACE, arguments) {
         Ok((keys, _)) => keys,
         Err(text) => return execution.error(text),

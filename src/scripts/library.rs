@@ -2,15 +2,25 @@
 //!
 //! Where there are more than fit, the oldest go: clients send a script anew when it is not known.
 //! Scripts are not replicated, as in Redis.
+//!
+//! The [`Library`] has a lock, for which cores would wait with all their shards. So each has
+//! [`Loans`] of what it uses, and calling a script writes no memory that another core reads.
+//!
+//! Invariant: a loan is used only while the library has forgotten nothing since it was made.
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
+use std::ops::Deref;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Bytes of the texts of a node's scripts, at most.
 const TEXT_BYTES_MAX: usize = 16 << 20;
 /// Number of scripts, at most.
 const SCRIPTS_MAX: usize = 10_000;
+/// A core has loans of one part in so many of either, at most. Beyond that it begins anew.
+const LENT_PARTS: usize = 8;
 
 /// The SHA-1 of a script's text, by which clients call it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -52,28 +62,36 @@ struct Shelf {
 
 /// See the module's description.
 #[derive(Debug, Default)]
-pub struct Library(Mutex<Shelf>);
+pub struct Library {
+    shelf: Mutex<Shelf>,
+    /// How often scripts were forgotten. It changes under the lock.
+    losses: AtomicU64,
+}
 
 impl Library {
     fn shelf(&self) -> MutexGuard<'_, Shelf> {
         // Nothing is left half done where it could panic.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shelf.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Keeps a script. One that is longer than all may be together is not kept.
-    pub fn add(&self, digest: Digest, text: &[u8]) {
+    fn add(&self, digest: Digest, text: &[u8]) -> Arc<[u8]> {
+        if text.len() > TEXT_BYTES_MAX {
+            return text.into();
+        }
         let mut shelf = self.shelf();
-        if shelf.texts.contains_key(&digest) || text.len() > TEXT_BYTES_MAX {
-            return;
+        if let Some(known) = shelf.texts.get(&digest) {
+            return known.clone();
         }
         while shelf.bytes + text.len() > TEXT_BYTES_MAX || shelf.order.len() >= SCRIPTS_MAX {
             let Some(oldest) = shelf.order.pop_front() else { break };
             let removed = shelf.texts.remove(&oldest).map_or(0, |text| text.len());
             shelf.bytes -= removed;
+            self.losses.fetch_add(1, Ordering::SeqCst);
         }
         shelf.bytes += text.len();
         shelf.order.push_back(digest);
-        shelf.texts.insert(digest, text.into());
+        shelf.texts.entry(digest).or_insert(text.into()).clone()
     }
 
     /// The text with this digest.
@@ -83,7 +101,65 @@ impl Library {
 
     /// Forgets all scripts.
     pub fn clear(&self) {
-        *self.shelf() = Shelf::default();
+        let mut shelf = self.shelf();
+        *shelf = Shelf::default();
+        self.losses.fetch_add(1, Ordering::SeqCst);
+    }
+}
+
+/// The text of a script, which one core may clone without another's noticing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Text(Rc<Arc<[u8]>>);
+
+impl Deref for Text {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+/// What one core has taken from the [`Library`].
+#[derive(Debug, Default)]
+pub struct Loans {
+    texts: HashMap<Digest, Text>,
+    bytes: usize,
+    /// Those of the library, from before the first of these was taken.
+    losses: u64,
+}
+
+impl Loans {
+    /// Has the library keep a script, and returns its text.
+    pub fn add(&mut self, library: &Library, digest: Digest, text: &[u8]) -> Text {
+        self.current(library, digest)
+            .unwrap_or_else(|| self.keep(digest, library.add(digest, text)))
+    }
+
+    /// The text with this digest, if the library has it.
+    pub fn find(&mut self, library: &Library, digest: Digest) -> Option<Text> {
+        self.current(library, digest).or_else(|| Some(self.keep(digest, library.find(digest)?)))
+    }
+
+    fn current(&mut self, library: &Library, digest: Digest) -> Option<Text> {
+        let losses = library.losses.load(Ordering::SeqCst);
+        if losses != self.losses {
+            *self = Loans { losses, ..Loans::default() };
+        }
+        self.texts.get(&digest).cloned()
+    }
+
+    fn keep(&mut self, digest: Digest, text: Arc<[u8]>) -> Text {
+        const BYTES_MAX: usize = TEXT_BYTES_MAX / LENT_PARTS;
+        let text = Text(Rc::new(text));
+        if text.len() > BYTES_MAX {
+            return text;
+        }
+        if self.bytes + text.len() > BYTES_MAX || self.texts.len() >= SCRIPTS_MAX / LENT_PARTS {
+            *self = Loans { losses: self.losses, ..Loans::default() };
+        }
+        self.bytes += text.len();
+        self.texts.insert(digest, text.clone());
+        text
     }
 }
 
@@ -114,5 +190,35 @@ mod tests {
         assert_eq!(library.shelf().texts.len(), SCRIPTS_MAX);
         library.clear();
         assert_eq!(library.shelf().texts.len(), 0);
+    }
+
+    #[test]
+    fn a_core_calls_a_script_again_without_the_library_until_that_forgets_it() {
+        let (library, mut here, mut there) = Default::default();
+        let digest = digest_of(b"return 1");
+        let first = Loans::add(&mut here, &library, digest, b"return 1");
+        let other = Loans::find(&mut there, &library, digest).expect("every core knows it");
+        assert!(Rc::ptr_eq(&first.0, &here.add(&library, digest, b"return 1").0));
+        assert!(there.find(&library, digest).is_some_and(|again| Rc::ptr_eq(&other.0, &again.0)));
+        assert!(Arc::ptr_eq(&first.0, &other.0), "the text is there once");
+        library.clear();
+        assert_eq!(there.find(&library, digest), None);
+        here.add(&library, digest, b"return 1");
+        assert!(there.find(&library, digest).is_some(), "the library has it again");
+    }
+
+    #[test]
+    fn a_script_that_had_to_make_room_is_known_on_all_cores_once_it_is_sent_again() {
+        let (library, mut here, mut there) = Default::default();
+        let digest = digest_of(b"return 1");
+        Loans::add(&mut here, &library, digest, b"return 1");
+        for number in 0..SCRIPTS_MAX {
+            let text = number.to_string();
+            Loans::add(&mut there, &library, digest_of(text.as_bytes()), text.as_bytes());
+            assert!(there.texts.len() <= SCRIPTS_MAX / LENT_PARTS);
+        }
+        assert_eq!(there.find(&library, digest), None);
+        here.add(&library, digest, b"return 1");
+        assert!(there.find(&library, digest).is_some());
     }
 }

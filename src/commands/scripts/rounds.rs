@@ -20,7 +20,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
-use std::sync::Arc;
 use std::time::Instant;
 
 use proto::notes::Call;
@@ -42,7 +41,7 @@ use crate::commands::errors;
 use crate::commands::transactions::as_it_is;
 use crate::pubsub::bytes_of;
 use crate::scripts::Scripts;
-use crate::scripts::library::Digest;
+use crate::scripts::library::{Digest, Loans, Text};
 use crate::session::context::SessionContext;
 
 /// What tokens call all rounds, where others have their connection.
@@ -113,7 +112,7 @@ pub enum Program {
     /// A script, by the EVAL that calls it.
     Script {
         /// The Lua.
-        script: (Digest, Arc<[u8]>),
+        script: (Digest, Text),
         /// Whether it may write.
         may_write: bool,
     },
@@ -207,6 +206,8 @@ struct Line {
 pub struct Rounds {
     /// The Lua.
     pub lua: Scripts,
+    /// The texts of those that are called here.
+    pub texts: Loans,
     /// An empty store for the next round.
     spare: Option<Box<Store>>,
     lines: BTreeMap<ShardId, Line>,
