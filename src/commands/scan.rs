@@ -3,7 +3,7 @@
 //! A cursor names a shard and a place in it, both of which mean the same on every node. One request
 //! asks shards one after the other until it has passed as many keys as were wanted, so that a small
 //! database takes one request however many shards it has. On a core port the shards are those that
-//! the core leads.
+//! the core leads. KEYS needs no cursor, and asks several shards at a time.
 //!
 //! The shards send all their keys, and those that match are sorted out here: a pattern is nothing
 //! that a store should spend time on.
@@ -28,6 +28,9 @@ use crate::session::{Connection, PortKind};
 const PLACE_BITS: u32 = 40;
 /// Shards that one SCAN asks, at most.
 const STEPS_MAX: usize = 64;
+/// Shards that KEYS asks at the same time, unless its core is busy. All their keys may have to be
+/// matched in one turn.
+const ASKED_MAX: usize = 8;
 /// Bytes of a pattern, at most: each byte of a key may be compared with as many.
 pub(super) const PATTERN_BYTES_MAX: usize = 1 << 10;
 /// Bytes of keys that KEYS answers with, at most.
@@ -103,11 +106,13 @@ fn begin(
         pattern: pattern.to_vec(),
         type_name,
         cursor,
-        place: None,
+        begun: Vec::new(),
+        asked: 0,
         steps: 0,
         passed: 0,
         found: Vec::new(),
         found_count: 0,
+        failure: None,
         progress: Progress::Due,
     };
     scan.go_on(&[], execution.connection, execution.context);
@@ -128,10 +133,9 @@ fn place_of(cursor: u64, port: PortKind, cluster: &ClusterMap) -> Option<(ShardI
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Progress {
-    /// The next shard is to be asked.
+    /// An answer has come, so that more may be asked.
     Due,
     Asked,
-    Failed(&'static str),
     Answered,
 }
 
@@ -145,37 +149,58 @@ struct Scan {
     pattern: Vec<u8>,
     /// The type that values are to have, if one is wanted.
     type_name: Option<Vec<u8>>,
-    /// Where to go on.
+    /// Where to go on with a shard that was not asked yet.
     cursor: u64,
-    /// The same as the shard that is to be asked, or was; `None` at the end.
-    place: Option<(ShardId, u64)>,
+    /// Shards that have answered and have more, and where.
+    begun: Vec<(ShardId, u64)>,
+    /// Those whose answers are owed.
+    asked: usize,
     steps: usize,
     passed: usize,
     /// The keys that match, in RESP.
     found: Vec<u8>,
     found_count: usize,
+    failure: Option<&'static str>,
     progress: Progress,
 }
 
 impl Scan {
-    fn is_done(&self) -> bool {
-        let is_enough = match self.extent {
-            Extent::Some { count } => self.passed >= count || self.steps >= STEPS_MAX,
-            Extent::All => self.found.len() > KEYS_BYTES_MAX,
+    fn wants_to_ask(&self, replies: &ReplyQueue) -> bool {
+        let (is_wanted, asked_max) = match self.extent {
+            Extent::Some { count } => (self.passed < count && self.steps < STEPS_MAX, 1),
+            Extent::All => {
+                let asked_max = if replies.is_core_busy() { 1 } else { ASKED_MAX };
+                (self.found.len() <= KEYS_BYTES_MAX, asked_max)
+            }
         };
-        self.place.is_none() || is_enough
+        is_wanted && self.asked < asked_max && self.failure.is_none()
     }
 
-    fn answer(&mut self, replies: &mut ReplyQueue, buffers: &mut BufferPool) {
+    /// Takes out the shard that is to be asked next, and where to go on in it.
+    fn next_place(&mut self, cluster: &ClusterMap) -> Option<(ShardId, u64)> {
+        self.begun.pop().or_else(|| {
+            let (shard, place) = place_of(self.cursor, self.port, cluster)?;
+            self.cursor = (u64::from(shard.0) + 1) << PLACE_BITS;
+            Some((shard, place))
+        })
+    }
+
+    /// `rest` is where the keys go on, if they do.
+    fn answer(
+        &mut self,
+        rest: Option<(ShardId, u64)>,
+        replies: &mut ReplyQueue,
+        buffers: &mut BufferPool,
+    ) {
         let mut out = Vec::with_capacity(self.found.len() + 64);
-        match (self.progress, self.extent) {
-            (Progress::Failed(text), _) => encode::error(&mut out, text.as_bytes()),
-            (_, Extent::All) if self.place.is_some() => {
+        match (self.failure, self.extent) {
+            (Some(text), _) => encode::error(&mut out, text.as_bytes()),
+            (_, Extent::All) if rest.is_some() => {
                 encode::error(&mut out, b"ERR more than 32 MiB of keys match: use SCAN");
             }
             (_, Extent::All) => encode::array(&mut out, self.found_count),
             (_, Extent::Some { .. }) => {
-                let cursor = if self.place.is_some() { self.cursor } else { 0 };
+                let cursor = rest.map_or(0, |(shard, at)| u64::from(shard.0) << PLACE_BITS | at);
                 encode::array(&mut out, 2);
                 encode::bulk(&mut out, cursor.to_string().as_bytes());
                 encode::array(&mut out, self.found_count);
@@ -204,28 +229,27 @@ impl Errand for Scan {
         connection: &mut Connection,
         context: &mut SessionContext<'_>,
     ) -> Option<usize> {
-        if self.progress == Progress::Due {
-            self.place = place_of(self.cursor, self.port, context.cluster);
+        if self.progress == Progress::Answered {
+            return Some(self.request_bytes);
         }
-        if self.progress == Progress::Due && !self.is_done() {
-            if let Some((shard, cursor)) = self.place {
-                let count = match self.extent {
-                    Extent::Some { count } => (count - self.passed) as u32,
-                    Extent::All => SCANNED_KEYS_MAX as u32,
-                };
-                let command = Command { key: b"", operation: Operation::Scan { cursor, count } };
-                let name = (self.sequence, self.steps as u32);
-                connection.replies.send(name, shard, &command, context.requests);
-                self.progress = Progress::Asked;
-            }
+        while self.wants_to_ask(&connection.replies)
+            && let Some((shard, cursor)) = self.next_place(context.cluster)
+        {
+            let count = match self.extent {
+                Extent::Some { count } => (count - self.passed) as u32,
+                Extent::All => SCANNED_KEYS_MAX as u32,
+            };
+            let command = Command { key: b"", operation: Operation::Scan { cursor, count } };
+            let name = (self.sequence, u32::from(shard.0));
+            connection.replies.send(name, shard, &command, context.requests);
+            self.asked += 1;
+        }
+        if self.asked > 0 {
+            self.progress = Progress::Asked;
             return None;
         }
-        if self.progress == Progress::Asked {
-            return None;
-        }
-        if self.progress != Progress::Answered {
-            self.answer(&mut connection.replies, context.buffers);
-        }
+        let rest = self.next_place(context.cluster);
+        self.answer(rest, &mut connection.replies, context.buffers);
         Some(self.request_bytes)
     }
 
@@ -236,10 +260,14 @@ impl Errand for Scan {
         replies: &mut ReplyQueue,
         _: &mut BufferPool,
     ) {
-        let Some((shard, _)) = self.place else { return };
+        let Some(asked) = self.asked.checked_sub(1) else { return };
+        let shard = ShardId(reply.token.part as u16);
         replies.settle(shard, false);
+        (self.asked, self.progress) = (asked, Progress::Due);
         if reply.status != Status::Ok {
-            self.progress = Progress::Failed(errors::of_status(reply.status));
+            self.failure.get_or_insert(errors::of_status(reply.status));
+        }
+        if self.failure.is_some() {
             return;
         }
         let mut left_bytes = RETRIED_BYTES_MAX;
@@ -247,7 +275,7 @@ impl Errand for Scan {
             self.passed += 1;
             let is_wanted = |name: &Vec<u8>| name == type_name(kind).as_bytes();
             let Some(matches) = matches_within(&self.pattern, key, &mut left_bytes) else {
-                self.progress = Progress::Failed(TAKES_TOO_LONG);
+                self.failure = Some(TAKES_TOO_LONG);
                 return;
             };
             if matches && self.type_name.as_ref().is_none_or(is_wanted) {
@@ -256,10 +284,6 @@ impl Errand for Scan {
             }
         }
         self.steps += 1;
-        self.progress = Progress::Due;
-        self.cursor = match reply.number {
-            0 => (u64::from(shard.0) + 1) << PLACE_BITS,
-            place => u64::from(shard.0) << PLACE_BITS | place,
-        };
+        self.begun.extend((reply.number != 0).then_some((shard, reply.number)));
     }
 }

@@ -898,6 +898,11 @@ impl ReplyQueue {
         self.share.unanswered()
     }
 
+    /// Whether its core has so many requests under way that long answers might fill a link.
+    pub fn is_core_busy(&self) -> bool {
+        self.share.halvings() > 0
+    }
+
     /// Whether the engine has requests, or will be asked for more of a long value.
     pub fn needs_engine(&self) -> bool {
         self.outstanding() > 0 || !self.long_reads.is_empty()

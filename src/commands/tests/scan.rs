@@ -1,6 +1,7 @@
 //! SCAN and KEYS find every key once, on every port, and say where to go on.
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
 
 use shards::reply::Status;
 
@@ -55,6 +56,28 @@ fn scans_find_every_key_once_whatever_their_steps() {
 }
 
 #[test]
+fn keys_asks_several_shards_at_a_time_and_each_to_its_end() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    let names = (0..2_500).map(|number| format!("{{{}}}{number}", number.min(100)));
+    let names: BTreeSet<_> = names.collect();
+    names.iter().for_each(|name| drop(rig.command(&format!("SET {name} 1"))));
+    rig.feed(b"KEYS *\r\n");
+    assert_eq!(rig.requests.requests().len(), 8);
+    let all = strings(&String::from_utf8(rig.exchange(b"")).expect("text"));
+    assert_eq!((all.len(), all.into_iter().collect::<BTreeSet<_>>()), (names.len(), names));
+}
+
+#[test]
+fn a_crowd_that_asks_for_all_keys_has_little_more_than_one_question_each_under_way() {
+    let core = Rc::default();
+    let mut crowd: Vec<_> =
+        (0..100).map(|_| Rig::sharing(PortKind::AnyCore, Rc::clone(&core))).collect();
+    crowd.iter_mut().for_each(|rig| _ = rig.feed(b"KEYS *\r\n"));
+    let asked: usize = crowd.iter().map(|rig| rig.requests.requests().len()).sum();
+    assert!((100..=250).contains(&asked), "{asked}");
+}
+
+#[test]
 fn a_core_port_scans_what_its_core_leads() {
     let mut rig = Rig::new(PortKind::Core);
     let is_led = |number: &i32| rig.command(&format!("SET {number} 1")) == "+OK\r\n";
@@ -81,4 +104,5 @@ fn what_is_no_scan_is_refused_and_what_fails_says_so() {
     rig.fail_with(Some(Status::ReadTimeout));
     let failed = "-TRYAGAIN_a_majority_did_not_confirm_the_read_in_time";
     dialogue(&mut rig, &[("SCAN 0", failed), ("KEYS *", failed)]);
+    assert_eq!(rig.session.outstanding(), 0);
 }
