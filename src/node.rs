@@ -122,12 +122,7 @@ pub fn run_with(
         stop_cores(&senders, running);
         return Err(error.into());
     }
-    if config.passwords.are_set() && !config.passwords.are_required() {
-        tracing::warn!("the password is optional: who shows none is let in");
-    }
-    if config.certificates.as_ref().is_some_and(|certificates| certificates.are_optional) {
-        tracing::warn!("encryption is optional: who does without is let in");
-    }
+    warn_of_settings(&config);
     tracing::info!(
         node = %config.node,
         cores,
@@ -142,6 +137,26 @@ pub fn run_with(
     drop(data);
     tracing::info!("stopped");
     result
+}
+
+fn warn_of_settings(config: &NodeConfig) {
+    if config.passwords.are_set() && !config.passwords.are_required() {
+        tracing::warn!("the password is optional: who shows none is let in");
+    }
+    if config.certificates.as_ref().is_some_and(|certificates| certificates.are_optional) {
+        tracing::warn!("encryption is optional: who does without is let in");
+    }
+    let idle_cores = config.cores_without_replicas();
+    if idle_cores > 0 {
+        tracing::warn!(
+            cores = config.cores.count(),
+            without_replicas = idle_cores,
+            shards = config.shards,
+            "there are too few shards for the cores, some of which only serve connections: give a \
+             new cluster about four `shards` for each core of all its nodes, or this node fewer \
+             `cores`"
+        );
+    }
 }
 
 fn open_data_directory(path: &std::path::Path) -> Result<DataDirectory, StartupError> {

@@ -60,7 +60,7 @@ pub enum StartupError {
     /// RLIMIT_NOFILE leaves no room for clients.
     #[error(
         "only {have} files may be open and the server needs {need} before its first client: \
-         raise `ulimit -n` or set LimitNOFILE=65536 in the systemd unit"
+         raise `ulimit -n` or set LimitNOFILE=524288 in the systemd unit"
     )]
     OpenFiles {
         /// The hard limit.
@@ -153,6 +153,13 @@ fn allow_connections(
         return Err(StartupError::OpenFiles { have: files, need: own + 1 });
     }
     let links = u64::from(cores).pow(2) * (members as u64).saturating_sub(1);
+    if files - own < DESCRIPTORS_PER_LINK_MAX * links {
+        tracing::warn!(
+            allowed = files,
+            needed = own + DESCRIPTORS_PER_LINK_MAX * links,
+            "`ulimit -n` may not do for the links to other nodes, which would break then: raise it"
+        );
+    }
     // That is a guess and the worst case, so clients keep a quarter in any event.
     let of_links = (DESCRIPTORS_PER_LINK_MAX * links).min((files - own) / 4 * 3);
     let room = usize::try_from(files - own - of_links).unwrap_or(usize::MAX);

@@ -14,13 +14,13 @@ mod network;
 mod settings;
 mod values;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use shards::contract::{Durability, ReadMode};
-use shards::ids::{Eviction, NodeId};
+use shards::ids::{Eviction, NodeId, ShardId};
 use shards::placement::{Placement, PlacementError, SLOTS};
 use shards::store::SHARD_BYTES_MAX;
 use tracing_subscriber::filter::LevelFilter;
@@ -228,14 +228,15 @@ impl NodeConfig {
             Some(_) => reader.read_given("bind", values::address)?,
             None => own,
         };
+        let shards = reader.integer("shards", 1, u64::from(SLOTS))? as u16;
         let config = NodeConfig {
             node,
             members,
             cluster: reader.read("cluster", cluster_name)?,
             data_dir: reader.optional("data_dir", directory)?,
             segment_bytes: reader.read("segment_bytes", segment_size)?,
-            cores: reader.cores(machine)?,
-            shards: reader.integer("shards", 1, u64::from(SLOTS))? as u16,
+            cores: reader.cores(machine, shards)?,
+            shards,
             memory_bytes: reader.read("memory", values::size)?,
             eviction: reader.read("eviction", eviction)?,
             durability: reader.read("durability", durability)?,
@@ -273,6 +274,15 @@ impl NodeConfig {
         let nodes = self.members.keys().copied().collect();
         let placement: Result<Placement, PlacementError> = Placement::new(nodes, self.shards);
         placement.expect("the members and the number of shards were checked when they were read")
+    }
+
+    /// Cores of this node that are home to no replica. They only serve connections.
+    pub fn cores_without_replicas(&self) -> usize {
+        let (placement, cores) = (self.placement(), self.cores.count());
+        let held = (0..self.shards).map(ShardId);
+        let held = held.filter(|&shard| placement.rank(shard, self.node).is_some());
+        let homes: BTreeSet<_> = held.map(|shard| placement.core(shard, cores)).collect();
+        usize::from(cores) - homes.len()
     }
 
     /// Accounted bytes one shard may hold.
@@ -489,7 +499,7 @@ impl Reader<'_> {
         self.read_given("tls_certificate", read).map(Some)
     }
 
-    fn cores(&self, machine: &Machine) -> Result<CorePlan, ConfigError> {
+    fn cores(&self, machine: &Machine, shards: u16) -> Result<CorePlan, ConfigError> {
         /// Each core has a port of its own in two ranges of the same node.
         const CORES_MAX: u64 = 1_024;
         #[derive(Clone, Copy, PartialEq)]
@@ -518,7 +528,8 @@ impl Reader<'_> {
         }
         let count = match self.layers.given("cores") {
             Some(_) => self.read_given("cores", |text| values::integer(text, 1, CORES_MAX))?,
-            None => machine.busy_cpus as u64,
+            // Each core costs memory, ports and a link to every core of the other nodes.
+            None => (machine.busy_cpus as u64).min(u64::from(shards)),
         };
         let fits = count as usize <= machine.cpus.len();
         // Who leaves CPUs to others does not know which of them those will take. Nodes that all

@@ -73,7 +73,7 @@ pub const SETTINGS: &[Setting] = &[
     setting(
         "cores",
         "COUNT",
-        "(the CPUs this process may use)",
+        "(the CPUs this process may use, and no more than there are shards)",
         "Number of cores, each one executor thread that owns a share of the shards. A quota of \
          processor time, as of `docker --cpus`, counts as the whole CPUs it comes to, at least one",
     ),

@@ -268,6 +268,21 @@ fn a_quota_of_processor_time_limits_the_cores_and_leaves_them_unpinned() {
 }
 
 #[test]
+fn a_node_starts_on_a_machine_of_any_size_and_knows_which_of_its_cores_have_no_replica() {
+    let cores = |flags: &[&str]| {
+        let given = [&["serve", "--durability=memory"], flags].concat();
+        let matches = command().try_get_matches_from(given).expect("valid flags");
+        let machine = Machine { cpus: (0..192).collect(), busy_cpus: 192 };
+        let config = NodeConfig::load(&matches, [], &machine).expect("a valid configuration");
+        (config.cores.count(), config.cores_without_replicas())
+    };
+    assert_eq!(cores(&[]), (32, 0));
+    assert_eq!(cores(&["--cores=64"]), (64, 32));
+    assert_eq!(cores(&[THREE, "--node-id=1"]), (32, 21));
+    assert_eq!(cores(&[THREE, "--node-id=1", "--cores=8"]), (8, 0));
+}
+
+#[test]
 fn memory_is_divided_alike_on_all_nodes() {
     let four = "--members=1=127.0.0.1,2=127.0.0.2,3=127.0.0.3,4=127.0.0.4";
     let limits: Vec<u64> = ["1", "2", "3", "4"]

@@ -26,9 +26,13 @@ use pin_project_lite::pin_project;
 use super::interrupts::Interrupts;
 use super::time_slice::ask_for_short_slices;
 
-/// Memory an executor registers for file IO, in bytes. Locked memory is scarce (often 8 MiB for
-/// all processes of a user) and sockets use none of it.
-const IO_MEMORY_BYTES: usize = 256 << 10;
+/// Memory an executor registers with each of its three rings for file IO, in bytes: the least that
+/// it takes. Locked memory is scarce (often 8 MiB for all processes of a user), and none is used.
+const IO_MEMORY_BYTES: usize = 64 << 10;
+
+/// Places in each of those rings, which some kernels count as locked memory. They carry nothing but
+/// the executor's own timers.
+const RING_PLACES: usize = 16;
 
 /// How often the executor looks at what it waits for itself, which is nothing here but the end of
 /// its main task.
@@ -118,6 +122,7 @@ where
         let placement = settings.cpu.map_or(Placement::Unbound, Placement::Fixed);
         let executor = LocalExecutorBuilder::new(placement)
             .io_memory(IO_MEMORY_BYTES)
+            .ring_depth(RING_PLACES)
             .preempt_timer(POLL_INTERVAL)
             .make()?;
         let main = async move {
