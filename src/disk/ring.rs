@@ -22,8 +22,15 @@ use shards::wal::BLOCK_BYTES;
 
 use crate::net::readiness::{ReadySet, Registration};
 
-/// Bytes written by one request to the kernel, at most. The aligned copy stays small by this.
-pub const WRITE_BYTES_MAX: usize = 1 << 20;
+/// Bytes written by one request to the kernel, at most. Each request waits for the disk to sync, so
+/// a frame should be one: a full one has one to two megabytes of entries, and up to three times as
+/// much of a checkpoint.
+pub const WRITE_BYTES_MAX: usize = 8 << 20;
+
+/// The aligned copy keeps so many blocks (1 MiB),
+const KEPT_BLOCKS: usize = (1 << 20) / BLOCK_BYTES;
+/// and more until so many writes in a row have done without.
+const SHORT_WRITES_MAX: u32 = 256;
 
 /// Room in the ring. One place is used; two is the least that makes sense to the kernel.
 const ENTRIES: u32 = 2;
@@ -39,6 +46,8 @@ struct Inner {
     ring: IoUring,
     /// What is being written, aligned as direct writes have to be.
     buffer: Vec<Block>,
+    /// Writes since the last one of more than [`KEPT_BLOCKS`].
+    short_writes: u32,
     is_under_way: bool,
 }
 
@@ -49,6 +58,20 @@ impl Inner {
     fn descriptor(&self) -> BorrowedFd<'_> {
         // SAFETY: the ring is open for as long as `self` lives.
         unsafe { BorrowedFd::borrow_raw(self.ring.as_raw_fd()) }
+    }
+
+    /// Gives the buffer so many blocks or more. No write is under way.
+    fn fit_buffer(&mut self, blocks: usize) {
+        self.short_writes = match blocks <= KEPT_BLOCKS {
+            true => self.short_writes.saturating_add(1),
+            false => 0,
+        };
+        if self.short_writes == SHORT_WRITES_MAX && self.buffer.len() > KEPT_BLOCKS {
+            self.buffer = Vec::new();
+        }
+        if self.buffer.len() < blocks {
+            self.buffer.resize_with(blocks, || Block([0; BLOCK_BYTES]));
+        }
     }
 
     /// Whether the write has ended, and what it came to.
@@ -69,7 +92,7 @@ impl DiskRing {
     /// If the kernel gives none.
     pub fn new(set: &Rc<ReadySet>) -> io::Result<Rc<Self>> {
         let ring = IoUring::new(ENTRIES)?;
-        let inner = Inner { ring, buffer: Vec::new(), is_under_way: false };
+        let inner = Inner { ring, buffer: Vec::new(), short_writes: 0, is_under_way: false };
         let registration = set.register(inner.descriptor())?;
         Ok(Rc::new(DiskRing { inner: RefCell::new(inner), registration }))
     }
@@ -131,9 +154,7 @@ impl DiskRing {
         assert!(!inner.is_under_way, "one write at a time");
         assert!(bytes.len() <= WRITE_BYTES_MAX && bytes.len().is_multiple_of(BLOCK_BYTES));
         let blocks = bytes.len() / BLOCK_BYTES;
-        if inner.buffer.len() < blocks {
-            inner.buffer.resize_with(blocks, || Block([0; BLOCK_BYTES]));
-        }
+        inner.fit_buffer(blocks);
         for (block, bytes) in inner.buffer.iter_mut().zip(bytes.chunks_exact(BLOCK_BYTES)) {
             block.0.copy_from_slice(bytes);
         }
