@@ -503,6 +503,9 @@ impl Core {
         header: RequestsHeader,
         mut items: Items<'_>,
     ) {
+        if items.bytes_len() == 0 {
+            return self.send_receipt(from, header);
+        }
         let deadline = Nanos(now.monotonic.0 + self.config.request_deadline.0);
         // A batch behind one that was refused would overtake it, if this replica took it.
         let origin = (header.shard, from);
@@ -537,13 +540,21 @@ impl Core {
             }
             ordinal += 1;
         }
-        // A long request, and all behind it, wait at their origin until this batch is known to have
-        // arrived. Its answers may wait for a release, which may be among those.
+        // The answers may wait for a release that waits at the origin for a receipt, and nodes of
+        // earlier builds ask for none.
         if from.node != self.own.node
             && self.replica_mut(header.shard).is_some_and(|replica| replica.is_claimed())
-            && let Some(frame) = self.outbox.reply_frame(from, 0)
         {
-            let header = RepliesHeader { shard: header.shard, batch: header.batch, view };
+            self.send_receipt(from, header);
+        }
+    }
+
+    /// Says that a batch has arrived, for the sake of a long request that waits at its origin.
+    fn send_receipt(&mut self, to: Address, RequestsHeader { shard, batch, .. }: RequestsHeader) {
+        if self.router.has(shard)
+            && let Some(frame) = self.outbox.reply_frame(to, 0)
+        {
+            let header = RepliesHeader { shard, batch, view: self.router.view(shard) };
             frame.reply(header, &ReplyItem::bare(router::RECEIPT, Status::Ok));
         }
     }

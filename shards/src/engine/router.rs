@@ -13,7 +13,8 @@
 //!   refuses this one too: it may have taken office in between. So after a refusal nothing is sent
 //!   until all batches have ended, or each would be refused for the one before;
 //! - a long request takes the lane for bulk once what was sent before it has arrived, and what
-//!   follows it does the same until it has arrived itself;
+//!   follows it does the same until it has arrived itself. Answers would show that only after a
+//!   commit, so the last batch is named once more, without requests, and gets a [`RECEIPT`];
 //! - a read whose answer was lost is not tried again when a later write of its connection may have
 //!   run meanwhile, or a later request is answered: a short answer can overtake a long one.
 
@@ -166,6 +167,8 @@ struct Route {
     filling: Option<u64>,
     /// The last batch, and its lane, until an answer shows that it has arrived.
     last_sent: Option<(Lane, u64)>,
+    /// The last batch for which a receipt was wanted.
+    receipt_of: Option<u64>,
     early: EarlyAnswers,
 }
 
@@ -222,6 +225,8 @@ pub struct Router {
     next_number: u64,
     next_number_in_front: u64,
     filled: Vec<u64>,
+    /// Batches for which this turn asks for a receipt.
+    receipts: Vec<u64>,
     room: Room,
     /// Shards whose parked requests may find a way now.
     stirred: Vec<ShardId>,
@@ -245,6 +250,7 @@ impl Router {
             next_number: 1 << 63,
             next_number_in_front: (1 << 63) - 1,
             filled: Vec::new(),
+            receipts: Vec::new(),
             room: Room::new(shards, held_bytes_max),
             stirred: Vec::new(),
             waiting: BTreeSet::new(),
@@ -345,9 +351,22 @@ impl Router {
                 let parked = Parked { number, ..Parked::new(token, parcel) };
                 self.routes[usize::from(shard.0)].parked.push_back(parked);
                 self.waiting.insert(shard);
+                self.want_receipt(shard, outbox);
             }
         }
         Ok(())
+    }
+
+    /// Asks whether the last batch has arrived, if the first parked request has to know.
+    fn want_receipt(&mut self, shard: ShardId, outbox: &Outbox) {
+        let route = &mut self.routes[usize::from(shard.0)];
+        if let (Some((Lane::Turn, id)), Some(to)) = (route.last_sent, route.target)
+            && let Some(first) = route.parked.front()
+            && outbox.lane(to, first.command.len()) == Lane::Bulk
+            && route.receipt_of.replace(id) != Some(id)
+        {
+            self.receipts.push(id);
+        }
     }
 
     /// Puts requests back that this core's own replica could not run, in order, before all that
@@ -464,7 +483,9 @@ impl Router {
                 }
                 continue;
             }
-            let Some(to) = self.destination(shard, &front.command, outbox) else { return };
+            let Some(to) = self.destination(shard, &front.command, outbox) else {
+                return self.want_receipt(shard, outbox);
+            };
             if let Some(parked) = self.routes[usize::from(shard.0)].parked.pop_front() {
                 self.send(shard, to, parked.number, parked.token, &parked.parcel());
             }
@@ -495,6 +516,14 @@ impl Router {
                     RequestsHeader { shard: batch.shard, batch: id, oldest },
                     batch.iter().map(|(sent, command)| (RequestFlags::new(sent.ordered), command)),
                 );
+            }
+        }
+        for id in self.receipts.drain(..) {
+            if let Some(batch) = self.batches.get(&id)
+                && let Some(frame) = outbox.frame(batch.to, Lane::Turn)
+            {
+                let header = RequestsHeader { shard: batch.shard, batch: id, oldest: id };
+                frame.requests(header, std::iter::empty());
             }
         }
     }
@@ -906,8 +935,10 @@ mod tests {
         };
         let (short, long) = (Some(&[1; 9][..]), Some(&[1; 100][..]));
         assert_eq!(turn(&mut router, short), [Lane::Turn]);
-        assert_eq!(turn(&mut router, long), [], "it waits until the short one has arrived");
-        assert!(router.answer(0, at(1), 0, Status::Ok).is_some());
+        assert_eq!(turn(&mut router, long), [Lane::Turn], "has the short one arrived?");
+        router.stir_all();
+        assert_eq!(turn(&mut router, None), [], "that is asked once");
+        assert_eq!(router.answer(0, at(1), RECEIPT, Status::Ok), None);
         assert_eq!(turn(&mut router, None), [Lane::Bulk]);
         assert_eq!(turn(&mut router, short), [Lane::Bulk], "behind the long one");
         assert!(router.answer(2, at(1), 0, Status::Ok).is_some());

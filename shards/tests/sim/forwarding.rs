@@ -1,7 +1,7 @@
 //! Requests that a core passes on find their leader, however that has come to be another one.
 
 use shards::contract::{AdminCommand, Durability};
-use shards::ids::{Address, CoreIndex, NodeId};
+use shards::ids::{Address, CoreIndex, Index, NodeId};
 
 use crate::options::{MICRO, MILLI, Options, SECOND};
 use crate::scenarios::{SHARD, Stage, at, quiet, set};
@@ -121,5 +121,26 @@ fn a_steady_sender_that_was_refused_is_served_again() {
     }
     let bytes = routed_bytes(&stage);
     assert!(bytes <= 2 * usual_bytes, "{bytes} bytes wait, and {usual_bytes} did before");
+    stage.judge().expect("no violation");
+}
+
+/// Node 4 has no replica, and nothing is committed for a while.
+#[test]
+fn long_writes_and_short_ones_between_them_reach_their_leader_without_waiting_for_a_commit() {
+    let options = Options { cores: vec![1; 4], stub_bytes_min: 16, parts_share: 0, ..quiet() };
+    let mut stage = Stage::settled(options).expect("settled");
+    let entries = |stage: &Stage| {
+        let core = &stage.world.seat(at(1)).expect("it runs").core;
+        (1..100).filter(|&index| core.entry(SHARD, Index(index)).is_some()).count()
+    };
+    stage.block(&[2, 3], &[1]);
+    let client = stage.client(4);
+    for (number, length) in [1, 100, 1, 1, 100].into_iter().enumerate() {
+        let before = entries(&stage);
+        stage.ask(4, client, set(&number.to_string().repeat(length), None));
+        stage.pass(10 * MILLI).expect("no violation");
+        assert!(entries(&stage) > before, "write {number} has not arrived");
+    }
+    stage.unblock(&[2, 3], &[1]);
     stage.judge().expect("no violation");
 }
