@@ -777,7 +777,7 @@ impl Core {
         self.outbox.flush(outputs);
         self.work.forget_values();
         let next_tick = self.next_tick.unwrap_or(now.monotonic);
-        outputs.next_deadline = match self.dirty.is_empty() && !self.transfers.has_to_finish() {
+        outputs.next_deadline = match self.dirty.is_empty() && !self.transfers.is_due() {
             true => {
                 let left_over = self.work.next_turn(now.monotonic).unwrap_or(next_tick);
                 left_over.min(next_tick).min(self.scrubber.due)

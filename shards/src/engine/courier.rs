@@ -164,8 +164,10 @@ impl Courier<'_> {
         let index = Index(message.get_snapshot().get_metadata().index);
         let (_, applied) = replica.indices();
         let is_current = index == applied || defect::is(Defect::ApplyTwiceAfterSnapshot);
-        let can_start =
-            self.outbox.reaches(to) && self.transfers.may_start(shard, to) && is_current;
+        let can_start = self.outbox.reaches(to)
+            && self.transfers.may_start(shard, to)
+            && is_current
+            && !self.transfers.knock(shard, ReplicaId(message.to), to, self.outbox);
         let Some(opening) = can_start.then(|| replica.begin_transfer()).flatten() else {
             replica.report_snapshot(ReplicaId(message.to), false);
             return;

@@ -2,6 +2,10 @@
 //!
 //! Only the chunks of a replica's leader count: raft-rs would ignore the snapshot of a former one,
 //! whose beginning must not put an end to what has come from the present one.
+//!
+//! A store is held twice while its snapshot arrives. Senders do not know of each other, and on a
+//! node with many cores nearly each shard has one of its own. So a core refuses the beginning of a
+//! snapshot while it would hold more than a third of its stores twice; raft-rs asks again.
 
 use super::Core;
 use super::frames::{self, SnapshotAck, SnapshotChunk};
@@ -10,20 +14,35 @@ use super::replica::{Replica, SnapshotUse};
 use super::transfers::{Ended, Finished};
 use crate::contract::Lane;
 use crate::ids::{Address, ShardId};
-use crate::store::SnapshotProgress;
+use crate::store::{SnapshotProgress, Store};
+
+/// A core holds one part in so many of its stores twice, or one store,
+const DOUBLED_PARTS: u64 = 3;
+/// or so many bytes.
+const DOUBLED_BYTES: u64 = 4 << 20;
 
 impl Core {
     pub(super) fn take_chunk(&mut self, from: Address, chunk: &SnapshotChunk<'_>) {
         let is_wanted = self.replica_mut(chunk.shard).is_some_and(|replica| {
             replica.id() == chunk.to && replica.view().leader.is_none_or(|node| node == from.node)
         });
-        if !is_wanted {
+        if !is_wanted || chunk.offset == 0 && !self.has_memory_for(chunk.shard) {
             return self.acknowledge(from, chunk.shard, SnapshotAck::refusing(chunk.transfer));
         }
         self.make_room_for_chunk();
         if let Some(ack) = self.transfers.receive(&self.config, from, chunk) {
             self.acknowledge(from, chunk.shard, ack);
         }
+    }
+
+    /// Whether the store of `shard` may be held twice, beside those that are.
+    fn has_memory_for(&self, shard: ShardId) -> bool {
+        let bytes = |shard: ShardId| self.store(shard).map_or(0, Store::bytes);
+        let others: u64 =
+            self.transfers.arriving().filter(|other| *other != shard).map(bytes).sum();
+        let all: u64 = self.inhabited.iter().copied().map(bytes).sum();
+        others.min(bytes(shard)) == 0
+            || others + bytes(shard) <= DOUBLED_BYTES.max(all / DOUBLED_PARTS)
     }
 
     /// Goes on with snapshots that have arrived whole, and gives those that are done to replicas.
@@ -66,7 +85,7 @@ impl Core {
             if let Some(replica) = self.replica_mut(shard) {
                 replica.hear_of(from.node);
             }
-        } else if let Some(ended) = self.transfers.acknowledge(from, shard, ack) {
+        } else if let Some(ended) = self.transfers.acknowledge(self.clock, from, shard, ack) {
             self.end_transfer(ended);
         }
     }
@@ -92,14 +111,15 @@ impl Core {
 
     pub(super) fn pump_transfers(&mut self) {
         let homes = &mut self.homes;
-        let ended = self.transfers.pump(&mut self.outbox, |shard, out, bytes_max| {
-            match homes.get_mut(usize::from(shard.0)) {
+        let ended =
+            self.transfers.pump(self.clock, &mut self.outbox, |shard, out, bytes_max| match homes
+                .get_mut(usize::from(shard.0))
+            {
                 Some(Some(Home { member: Member::Replica(replica), .. })) => {
                     replica.snapshot_chunk(SnapshotUse::Transfer, out, bytes_max)
                 }
                 _ => SnapshotProgress::Abandoned,
-            }
-        });
+            });
         for ended in ended {
             self.end_transfer(ended);
         }

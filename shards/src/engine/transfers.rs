@@ -1,7 +1,7 @@
 //! Snapshots on their way to and from other replicas, in chunks on the bulk lane.
 //!
 //! A snapshot shows the applied index of the moment when raft-rs decided to send it. It is read
-//! from the store as its chunks leave, with a window of unacknowledged bytes that sets the pace.
+//! from the store as its chunks leave, and a [`Window`] of unacknowledged bytes sets the pace.
 //! The receiver builds the store from the chunks as they arrive, in order; a gap, a stall or a lost
 //! link ends the transfer, and raft-rs tries again. A store is finished in several turns, and so it
 //! is given up, unless it makes no sense: ten million keys take as long as an election timeout.
@@ -11,23 +11,28 @@
 //! it will replace, and the sooner one has arrived, the less was written meanwhile. Shards take
 //! turns with long ones: one that is written too fast to be caught up with asks for the next at the
 //! end of each, and would be the first every time.
+//!
+//! A receiver may refuse to begin, for minutes. Every attempt would cost a window of bytes, and one
+//! in sixty a pass over the whole store. So whoever was turned away *knocks* before the next, with
+//! a first chunk that is empty; the receiver keeps the place for who is let in.
+
+mod window;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use self::window::{WINDOW_BYTES, Window};
 use super::frames::{SnapshotAck, SnapshotChunk};
 use super::outbox::Outbox;
 use super::replica::SnapshotOpening;
 use crate::contract::{CoreConfig, Lane};
-use crate::ids::{Address, Formation, ReplicaId, ShardId};
+use crate::ids::{Address, Formation, Nanos, ReplicaId, ShardId};
 use crate::store::{Remains, Restorer, SnapshotProgress, Store, StoreSettings};
 
 /// Outgoing snapshots of one core at a time, however short they are.
 const OUTGOING_MAX: usize = 32;
 /// Bytes of one chunk.
 const CHUNK_BYTES: usize = 128 << 10;
-/// Bytes under way without acknowledgement.
-const WINDOW_BYTES: u64 = 1 << 20;
-/// No snapshot begins while others may have so much under way.
+/// No snapshot begins while others began with windows of so much.
 const ALL_WINDOWS_BYTES: u64 = 2 * WINDOW_BYTES;
 /// Ticks without progress after which a transfer is given up (5 s).
 const STALL_TICKS: u32 = 100;
@@ -35,6 +40,10 @@ const STALL_TICKS: u32 = 100;
 const FINISHED_KEYS_MAX: usize = 32 << 10;
 /// Ticks within which every shard that has a snapshot to send has asked: two heartbeats and more.
 const ASKING_TICKS: u32 = 5;
+/// The number of the transfer that a knock begins. No other comes to it.
+const KNOCK: u64 = 3 << 62;
+/// Ticks for which its place is kept (1 s). Who has knocked may have begun another meanwhile.
+const KEPT_TICKS: u32 = 20;
 
 #[derive(Debug)]
 struct Outgoing {
@@ -45,10 +54,9 @@ struct Outgoing {
     raft: Vec<u8>,
     /// What goes before the store; taken by the first chunk.
     opening: Vec<u8>,
-    /// How much of a window it may fill. One that fills it all is *long*.
+    /// How much of the first window it may fill. One that fills it all is *long*.
     window_bytes: u64,
-    sent: u64,
-    acknowledged: u64,
+    window: Window,
     /// Whether the store has been read to its end.
     is_read: bool,
     idle_ticks: u32,
@@ -125,6 +133,10 @@ pub struct Transfers {
     outgoing: VecDeque<Outgoing>,
     incoming: BTreeMap<ShardId, Incoming>,
     rounds: BTreeMap<Address, Round>,
+    /// Whose last snapshot was refused from its beginning, and where.
+    turned_away: BTreeSet<(ShardId, Address)>,
+    /// Whether a window has room for more than a turn has sent.
+    has_to_pump: bool,
     /// What came in vain, and the stores of replicas that have begun anew.
     pub remains: Remains,
     /// Memory for a chunk.
@@ -140,6 +152,8 @@ impl Transfers {
             outgoing: VecDeque::new(),
             incoming: BTreeMap::new(),
             rounds: BTreeMap::new(),
+            turned_away: BTreeSet::new(),
+            has_to_pump: false,
             remains: Remains::default(),
             scratch: Vec::new(),
         }
@@ -148,6 +162,11 @@ impl Transfers {
     /// Snapshots under way.
     pub fn len(&self) -> usize {
         self.outgoing.len() + self.incoming.len()
+    }
+
+    /// The shards of which one is arriving.
+    pub fn arriving(&self) -> impl Iterator<Item = ShardId> {
+        self.incoming.keys().copied()
     }
 
     /// Whether another snapshot may be sent to anybody.
@@ -166,6 +185,23 @@ impl Transfers {
         let mut long =
             self.outgoing.iter().filter(|transfer| transfer.window_bytes == WINDOW_BYTES);
         self.has_room() && !long.any(|transfer| transfer.address == to)
+    }
+
+    /// Asks whether a snapshot would be taken, if the last one was not. Says whether it has.
+    pub fn knock(
+        &self,
+        shard: ShardId,
+        to: ReplicaId,
+        address: Address,
+        outbox: &mut Outbox,
+    ) -> bool {
+        let must_knock = self.turned_away.contains(&(shard, address));
+        if must_knock && let Some(frame) = outbox.frame(address, Lane::Bulk) {
+            let (transfer, raft, bytes) = (KNOCK, &[], &[]);
+            let chunk = SnapshotChunk { shard, transfer, to, offset: 0, total: 0, raft, bytes };
+            frame.snapshot_chunk(&chunk);
+        }
+        must_knock
     }
 
     /// Starts to send a snapshot, whose store of `store_bytes` is being read from now on. `opening`
@@ -193,8 +229,7 @@ impl Transfers {
             raft,
             opening,
             window_bytes: store_bytes.min(WINDOW_BYTES),
-            sent: 0,
-            acknowledged: 0,
+            window: Window::default(),
             is_read: false,
             idle_ticks: 0,
         });
@@ -204,13 +239,21 @@ impl Transfers {
     /// transfers that ended because their store is being read no more.
     pub fn pump(
         &mut self,
+        now: Nanos,
         outbox: &mut Outbox,
         mut read: impl FnMut(ShardId, &mut Vec<u8>, usize) -> SnapshotProgress,
     ) -> Vec<Ended> {
         let mut ended = Vec::new();
         let mut bytes = std::mem::take(&mut self.scratch);
+        self.has_to_pump = false;
         self.outgoing.retain_mut(|transfer| {
-            while !transfer.is_read && transfer.sent - transfer.acknowledged < WINDOW_BYTES {
+            // However large the window has become, a turn stays short.
+            let turn_end = transfer.window.sent() + WINDOW_BYTES;
+            while !transfer.is_read && transfer.window.has_room() {
+                if transfer.window.sent() >= turn_end {
+                    self.has_to_pump = true;
+                    break;
+                }
                 let Some(frame) = outbox.frame(transfer.address, Lane::Bulk) else { break };
                 bytes.clear();
                 bytes.append(&mut transfer.opening);
@@ -223,7 +266,8 @@ impl Transfers {
                         return false;
                     }
                 }
-                let (offset, end) = (transfer.sent, transfer.sent + bytes.len() as u64);
+                let offset = transfer.window.sent();
+                let end = offset + bytes.len() as u64;
                 frame.snapshot_chunk(&SnapshotChunk {
                     shard: transfer.shard,
                     transfer: transfer.transfer,
@@ -233,7 +277,7 @@ impl Transfers {
                     raft: if transfer.is_read { &transfer.raft } else { &[] },
                     bytes: &bytes,
                 });
-                transfer.sent = end;
+                transfer.window.send(end, now);
             }
             true
         });
@@ -244,21 +288,27 @@ impl Transfers {
     /// Takes an acknowledgement; returns the transfer if that ended it.
     pub fn acknowledge(
         &mut self,
+        now: Nanos,
         from: Address,
         shard: ShardId,
         ack: SnapshotAck,
     ) -> Option<Ended> {
+        if ack == (SnapshotAck { transfer: KNOCK, received: 0 }) {
+            self.turned_away.remove(&(shard, from));
+        }
         let place = self.outgoing.iter().position(|transfer| {
             (transfer.transfer, transfer.shard, transfer.address) == (ack.transfer, shard, from)
         })?;
         let transfer = &mut self.outgoing[place];
-        let is_done = transfer.is_read && ack.received == transfer.sent;
+        let is_done = transfer.is_read && ack.received == transfer.window.sent();
         if !is_done && ack.received != SnapshotAck::REFUSED {
-            if ack.received <= transfer.sent && ack.received > transfer.acknowledged {
-                transfer.acknowledged = ack.received;
+            if transfer.window.acknowledge(ack.received, now) {
                 transfer.idle_ticks = 0;
             }
             return None;
+        }
+        if !is_done && !transfer.window.has_answer() {
+            self.turned_away.insert((shard, from));
         }
         self.outgoing.remove(place).map(|transfer| transfer.ended(is_done))
     }
@@ -267,7 +317,10 @@ impl Transfers {
     pub fn tick(&mut self) -> Vec<Ended> {
         // A sender says nothing when it gives up, and may never send another.
         self.incoming.values_mut().for_each(|incoming| incoming.idle_ticks += 1);
-        self.discard(|_, incoming| incoming.idle_ticks >= 2 * STALL_TICKS);
+        self.discard(|_, incoming| {
+            incoming.idle_ticks
+                >= if incoming.transfer == KNOCK { KEPT_TICKS } else { 2 * STALL_TICKS }
+        });
         self.remains.free_some();
         let mut rounds = std::mem::take(&mut self.rounds);
         rounds.retain(|&to, round| {
@@ -283,6 +336,7 @@ impl Transfers {
     pub fn link_down(&mut self, address: Address) -> Vec<Ended> {
         self.discard(|_, incoming| incoming.from == address);
         self.rounds.remove(&address);
+        self.turned_away.retain(|(_, other)| *other != address);
         self.give_up(|transfer| transfer.address == address)
     }
 
@@ -337,7 +391,13 @@ impl Transfers {
         self.incoming.values().any(|incoming| incoming.raft.is_some())
     }
 
-    /// Does a turn's share for those. Returns the ones that are done with it.
+    /// Whether the next turn has something to do at once.
+    #[inline]
+    pub fn is_due(&self) -> bool {
+        self.has_to_pump || self.has_to_finish()
+    }
+
+    /// Does a turn's share for those that have arrived. Returns the ones that are done with it.
     pub fn finish_some(&mut self) -> Vec<Finished> {
         let mut budget = FINISHED_KEYS_MAX;
         let done = self.incoming.extract_if(.., |_, incoming| {
@@ -432,6 +492,21 @@ mod tests {
             (0..STALL_TICKS).for_each(|_| _ = transfers.tick());
         }
         (0..STALL_TICKS).for_each(|_| _ = transfers.tick());
+        assert_eq!(transfers.len(), 0);
+    }
+
+    #[test]
+    fn the_place_of_who_has_knocked_is_kept_for_a_while() {
+        let mut transfers = Transfers::new(5);
+        let (shard, to, transfer) = (ShardId(0), ReplicaId(1), KNOCK);
+        let knock =
+            SnapshotChunk { shard, transfer, to, offset: 0, total: 0, raft: &[], bytes: &[] };
+        let answer = transfers.receive(&config(), SENDER, &knock);
+        assert_eq!(answer, Some(SnapshotAck { transfer, received: 0 }));
+        for _ in 0..KEPT_TICKS {
+            assert!(transfers.arriving().eq([shard]));
+            transfers.tick();
+        }
         assert_eq!(transfers.len(), 0);
     }
 

@@ -3,12 +3,12 @@
 //! One shard, which node 1 leads; node 3 is the one that installs. Its store takes a dozen writes.
 
 use shards::contract::{AdminCommand, Durability, Role};
-use shards::ids::{Index, NodeId, ShardId};
+use shards::ids::{Address, CoreIndex, Index, NodeId, ShardId};
 
 use crate::laggards::{Load, Play};
 use crate::options::{Disks, MILLI, Options, SECOND};
 use crate::scenarios::{SHARD, Stage, at, quiet};
-use crate::world::{Loss, Mail};
+use crate::world::{Loss, Mail, Seat};
 
 const STORE_MEBIBYTES: u64 = 12;
 
@@ -164,6 +164,65 @@ fn a_node_that_needs_snapshots_of_all_shards_does_not_hold_them_all_twice() {
         let twice = stores.filter(|store| store.has_memory_to_free()).count();
         assert!(twice + core.held().transfers <= 2, "{twice} with snapshot {restores}");
     }
+}
+
+/// Each shard has a sender of its own there.
+#[test]
+fn a_node_with_many_cores_holds_a_third_of_its_shards_twice_at_most() {
+    const SHARDS: u16 = 6;
+    let options =
+        Options { durability: Durability::Fsync, shards: SHARDS, cores: vec![2; 3], ..quiet() };
+    let mut play = Play::with(options, u64::from(SHARDS) * STORE_MEBIBYTES / 2);
+    play.stage.world.crash(NodeId(3), Loss::Memory);
+    play.write(Load::Rate(16), 3 * SECOND);
+    play.write(Load::Rate(0), 100 * MILLI);
+    play.stage.world.boot(NodeId(3));
+    wait_until(&mut play, |stage| {
+        for core in [0, 1].map(CoreIndex) {
+            let seat = stage.world.seat(Address { core, ..at(3) });
+            assert!(seat.is_none_or(|seat| seat.core.held().transfers <= 1));
+        }
+        stage.world.checkers.restores == u64::from(SHARDS)
+    });
+}
+
+#[test]
+fn a_leader_whose_snapshot_has_to_wait_begins_none_in_vain_meanwhile() {
+    let options = Options { durability: Durability::Fsync, shards: 2, ..quiet() };
+    let mut play = Play::with(options, 2 * STORE_MEBIBYTES);
+    play.stage.world.crash(NodeId(3), Loss::Memory);
+    play.write(Load::Rate(16), 3 * SECOND);
+    play.write(Load::Rate(0), 100 * MILLI);
+    play.slow_down(4);
+    play.stage.world.boot(NodeId(3));
+    let (mut begun, mut were_sending) = (0, [false; 2]);
+    for _ in 0..100_000 {
+        if play.stage.world.checkers.restores == 2 {
+            break;
+        }
+        play.stage.pass(MILLI / 10).expect("no violation");
+        for (node, was_sending) in (1..).zip(&mut were_sending) {
+            let sends = play.stage.world.seat(at(node)).expect("it runs").core.held().transfers > 0;
+            begun += u32::from(sends && !*was_sending);
+            *was_sending = sends;
+        }
+    }
+    assert_eq!((play.stage.world.checkers.restores, begun), (2, 3));
+}
+
+#[test]
+fn a_snapshot_for_a_distant_node_takes_fewer_trips_than_it_has_mebibytes() {
+    const TRIP: u64 = 60 * MILLI;
+    let mut play = Play::with(quiet(), 48);
+    play.stage.world.crash(NodeId(3), Loss::Everything);
+    play.stage.world.network.delay_min = TRIP / 2;
+    play.stage.world.boot(NodeId(3));
+    let is_arriving = |seat: &Seat| seat.core.held().transfers > 0;
+    wait_until(&mut play, |stage| stage.world.seat(at(3)).is_some_and(is_arriving));
+    let began = play.stage.world.now;
+    wait_until(&mut play, |stage| stage.world.checkers.restores == 1);
+    let trips = (play.stage.world.now - began) / TRIP;
+    assert!(trips <= 18, "{trips} trips");
 }
 
 /// Node 3 has found that its store is damaged, amid what `begin` has started.

@@ -63,7 +63,8 @@ pub struct Network {
     blocked: BTreeMap<(NodeId, NodeId), u32>,
     random: Random,
     mischief: Random,
-    delay_min: u64,
+    /// What the way between two nodes takes at least.
+    pub delay_min: u64,
     delay_mean: u64,
     faults: Faults,
     /// What each lane of a link between nodes carries; as much as there is if `None`.
