@@ -690,7 +690,7 @@ impl Core {
             }
             self.mark_dirty(shard);
         }
-        for _ in 0..self.journal.complete(id) {
+        for _ in 0..self.journal.complete(id, self.clock) {
             match self.journal.next_ripe() {
                 Some(Waiting::Ready(persisted)) => self.take_persisted(persisted, outputs),
                 Some(Waiting::Formation(shard, to, message)) => {
@@ -789,7 +789,8 @@ impl Core {
     fn write_log(&mut self, outputs: &mut Outputs) {
         if std::mem::take(&mut outputs.log_is_due) {
             self.pump_checkpoint(&mut outputs.events);
-            outputs.disk.extend(self.journal.next_write(std::mem::take(&mut outputs.written)));
+            let written = std::mem::take(&mut outputs.written);
+            outputs.disk.extend(self.journal.next_write(written, self.clock));
         }
     }
 

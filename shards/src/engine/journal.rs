@@ -13,12 +13,20 @@ use super::checkpoint_plan::{self, Due, Holder, LogLimits, Pace};
 use super::frames::Message;
 use super::replica::{Persisting, Replica, SnapshotUse};
 use crate::contract::{CoreConfig, DiskOperation, Durability};
-use crate::ids::{NodeId, ShardId};
+use crate::ids::{Nanos, NodeId, ShardId};
 use crate::wal::{BatchNumber, CheckpointHead, Recovered, Writer};
 
 /// Ticks for which a write may be under way before this core hands its leaderships over (500 ms):
 /// nothing that it proposes can be applied before its own disk has it.
 const STALLED_TICKS: u32 = 10;
+/// A disk is slow if its writes take longer than this,
+const SLOW_WRITE: Nanos = Nanos(1_000_000);
+/// so many in a row,
+const SLOW_WRITES: u8 = 3;
+/// with no more than so many bytes. Longer ones come with a load for which the CPU is scarce.
+const SHORT_WRITE_BYTES: usize = 64 << 10;
+/// Ticks after which a write is overdue on any disk: one of them has passed in full.
+const OVERDUE_TICKS: u32 = 2;
 
 /// Something to be done when a write is durable.
 #[derive(Debug)]
@@ -58,6 +66,9 @@ pub struct Journal {
     due: VecDeque<Due>,
     planned_in: Option<u64>,
     busy_ticks: u32,
+    /// When the last write began, if it was short.
+    began: Option<Nanos>,
+    slow_writes: u8,
 }
 
 impl Journal {
@@ -79,6 +90,8 @@ impl Journal {
             due: VecDeque::new(),
             planned_in: None,
             busy_ticks: 0,
+            began: None,
+            slow_writes: 0,
         }
     }
 
@@ -137,18 +150,27 @@ impl Journal {
     }
 
     /// Takes the completion of a write; returns how many of those who wait may go on.
-    pub fn complete(&mut self, id: u64) -> usize {
+    pub fn complete(&mut self, id: u64, now: Nanos) -> usize {
         let Some(writer) = &mut self.writer else {
             panic!("disk operation {id} completed, and there is no log")
         };
         let durable = writer.complete(id);
         self.busy_ticks = 0;
+        let is_slow = self.began.is_some_and(|began| now.0 > began.0 + SLOW_WRITE.0);
+        self.slow_writes = if is_slow { self.slow_writes.saturating_add(1) } else { 0 };
         self.waiting.iter().take_while(|(batch, _)| *batch <= durable).count()
     }
 
     /// Whether a write is under way.
     pub fn is_busy(&self) -> bool {
         self.writer.as_ref().is_some_and(Writer::is_busy)
+    }
+
+    /// Whether proposals wait for the end of the write under way (ADR 51). If that comes soon, they
+    /// make fewer entries. If it is overdue, they can still be given to another leader. Behind a
+    /// disk that is merely slow they would be a sync later at the followers'.
+    pub fn holds_proposals(&self) -> bool {
+        self.is_busy() && (self.slow_writes < SLOW_WRITES || self.busy_ticks >= OVERDUE_TICKS)
     }
 
     /// How many wait.
@@ -233,10 +255,11 @@ impl Journal {
     }
 
     /// The next write, if it is due. `written` is memory for later records.
-    pub fn next_write(&mut self, written: Vec<u8>) -> Option<DiskOperation> {
+    pub fn next_write(&mut self, written: Vec<u8>, now: Nanos) -> Option<DiskOperation> {
         let writer = self.writer.as_mut()?;
         writer.recycle(written);
-        writer.next_write()
+        let is_short = writer.next_frame_bytes() <= SHORT_WRITE_BYTES;
+        writer.next_write().inspect(|_| self.began = is_short.then_some(now))
     }
 
     /// What the log no longer needs.

@@ -89,9 +89,9 @@ const GATHERED_BYTES_MAX: usize = 32 << 20;
 /// From this index on writes are refused: one without a version would end every replica, and again
 /// at each start. What is left is for stamps.
 const WRITABLE_INDEX_MAX: u64 = Version::INDEX_MAX - (1 << 32);
-/// While a write is under way, commands are gathered up to this many bytes per shard and proposed
-/// at its end: nothing proposed meanwhile would be durable here before the next write, and one
-/// message with all of it costs the followers less than many.
+/// While a short write is under way, commands are gathered up to this many bytes per shard and
+/// proposed at its end: nothing proposed meanwhile would be durable here before the next write, and
+/// one message with all of it costs the followers less than many.
 const HELD_BYTES_MAX: usize = 64 << 10;
 /// Messages of appended entries carry at most this much, but for a single entry.
 pub const MESSAGE_BYTES_MAX: u64 = 1 << 20;
@@ -777,6 +777,7 @@ impl Replica {
                 self.announced_bytes = 0;
                 if self.led_term != Some(Term(self.raw.raft.term)) {
                     self.take_over_time(now, courier);
+                    self.require_own_disk();
                 }
                 // Rounds first: an entry that bars reads must be proposed after they came in, and
                 // their index must lie before it.
@@ -785,7 +786,7 @@ impl Replica {
                     // What the slowest follower acknowledges leads to no applying, which would cut.
                     self.compact();
                 }
-                let is_held = journal.is_busy() && self.gathered_bytes < HELD_BYTES_MAX;
+                let is_held = journal.holds_proposals() && self.gathered_bytes < HELD_BYTES_MAX;
                 if !is_held {
                     self.propose_gathered(now);
                 }

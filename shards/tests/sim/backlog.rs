@@ -1,14 +1,16 @@
-//! Followers apply short entries several at a time, and nobody waits for that.
+//! Followers apply short entries several at a time, and nobody waits for that. A leader with a
+//! backlog lets reads wait for it.
 
+use history::register::Input;
 use shards::command::{Command, Operation};
-use shards::contract::Role;
+use shards::contract::{Durability, ReadMode, Role};
 use shards::ids::{ShardId, Version};
 use shards::reply::Token;
 use shards::request::{ReadFrom, RequestBatch};
 
 use crate::options::{MILLI, Options};
 use crate::removal::send;
-use crate::scenarios::{SHARD, Stage, at, quiet};
+use crate::scenarios::{SHARD, Scenario, Stage, at, hold, quiet, set};
 use crate::workload::NOBODY;
 use crate::world::{Mail, TICK_NS};
 
@@ -131,4 +133,44 @@ fn a_follower_on_which_a_key_is_watched_puts_nothing_off() {
     stage.pass(2 * MILLI).expect("no violation");
     assert_eq!(backlog(&stage, FOLLOWER), 0, "what the client waits for may be among them");
     assert_eq!((0..200).map(|_| write(&mut stage)).max(), Some(0));
+}
+
+/// The leader has committed more than it applies in a few turns, and stands still. A follower
+/// shows the last of it to a reader. The leader's lease says that it leads, and nothing of what it
+/// has applied.
+pub const LEADER_BEHIND_ITS_FOLLOWERS: Scenario = Scenario {
+    variants: 1,
+    play: |_| {
+        let (reads, durability) = (ReadMode::Lease, Durability::Fsync);
+        let options = Options { reads, durability, parked_bytes_max: 64 << 20, ..quiet() };
+        let mut stage = Stage::settled(Options { replica_read_share: 1_000, ..options })?;
+        stage.ask_anew(1, set("first", None));
+        stage.pass(100 * MILLI)?;
+        stage.ask_anew(1, Input::Get);
+        stage.pass(10 * MILLI)?;
+        let until = stage.world.now + 30 * MILLI;
+        stage.world.seat_mut(at(1)).ok_or("it runs")?.disk_stalled_until = until;
+        // One turn takes all the writes, and one the end of that to the log with the question.
+        stage.world.freeze(at(1), 2 * MILLI);
+        send(&mut stage, SHARD, &vec![(b"other".to_vec(), DELETE); 20_000]);
+        stage.ask_anew(1, set("second", None));
+        stage.pass(25 * MILLI)?;
+        stage.world.freeze(at(1), 10 * MILLI);
+        stage.ask_anew(FOLLOWER, Input::Get);
+        stage.pass_until(50 * MILLI, |stage| backlog(stage, 1) > 0)?;
+        stage.world.freeze(at(1), 60 * MILLI);
+        stage.pass(50 * MILLI)?;
+        let applied = |node| stage.status(node).map(|status| status.applied);
+        let has_lease = stage.status(1).is_some_and(|status| status.lease.is_some());
+        let met = applied(1) < applied(FOLLOWER) && has_lease;
+        stage.ask_anew(1, Input::Get);
+        stage.pass(50 * MILLI)?;
+        stage.judge()?;
+        Ok(met)
+    },
+};
+
+#[test]
+fn a_leader_whose_store_lags_reads_what_is_committed() {
+    hold(LEADER_BEHIND_ITS_FOLLOWERS);
 }

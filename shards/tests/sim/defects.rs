@@ -14,7 +14,7 @@ use shards::defect::{Defect, activate};
 use crate::options::{Faults, Keys, MILLI, Options, SECOND};
 use crate::run::run;
 use crate::scenarios::{self, Scenario};
-use crate::{leases, read_order};
+use crate::{backlog, leases, read_order};
 
 /// A defect that is not caught within this time fails the test. Most take a second.
 const CAUGHT_WITHIN_SECONDS: f64 = 60.0;
@@ -58,7 +58,7 @@ const DEFECTS: [(Defect, Play); 34] = [
     (Defect::LruOrderNotRestored, Play::Seeds(evicting_and_crashing)),
     (Defect::FollowerReadsAtOnce, Play::Seeds(reading_from_replicas)),
     (Defect::AnswersWithoutProof, Play::Scenario(scenarios::PAUSED_WITH_A_FOLLOWER)),
-    (Defect::LeaseReadOnLaggingStore, Play::Scenario(scenarios::LEADER_BEHIND_ITS_FOLLOWERS)),
+    (Defect::LeaseReadOnLaggingStore, Play::Scenario(backlog::LEADER_BEHIND_ITS_FOLLOWERS)),
     (Defect::NoTimeSinceOwnStamp, Play::Scenario(scenarios::ELECTED_AGAIN)),
     (Defect::StageWithAGap, Play::Seeds(in_parts)),
     (Defect::NewLeaderByOwnClock, Play::Scenario(scenarios::FAST_WALL_CLOCK)),

@@ -1,12 +1,12 @@
-//! A disk takes nothing for long, as when it is full, and clients go on.
+//! A disk is slow, or takes nothing for long, as when it is full, and clients go on.
 
 use history::register::Input;
-use shards::contract::Durability;
-use shards::ids::NodeId;
+use shards::contract::{Durability, ReadMode};
+use shards::ids::{Index, NodeId};
 
 use crate::laggards::{Load, Play};
-use crate::options::{MILLI, Options, SECOND};
-use crate::scenarios::{Stage, at, quiet, set};
+use crate::options::{Disks, MILLI, Options, SECOND};
+use crate::scenarios::{SHARD, Stage, at, quiet, set};
 use crate::world::Loss;
 
 const STALL: u64 = 3 * SECOND;
@@ -61,4 +61,90 @@ fn rounds_of_a_node_that_is_alone_do_not_wait_for_its_disk() {
     }
     let held = stage.world.seat(at(1)).expect("it runs").core.held();
     assert_eq!(held.unwritten, 1);
+}
+
+fn stall(stage: &mut Stage, nodes: &[u16], lasts: u64) {
+    for &node in nodes {
+        let until = stage.world.now + lasts;
+        stage.world.seat_mut(at(node)).expect("it runs").disk_stalled_until = until;
+    }
+}
+
+fn answered(stage: &Stage) -> u64 {
+    stage.world.workload.answers.values().sum()
+}
+
+/// Whether node 1 answers a read at once, while a write waits for the disks of these nodes.
+fn reads_past_the_disks_of(mut stage: Stage, nodes: &[u16]) -> bool {
+    stall(&mut stage, nodes, 300 * MILLI);
+    stage.ask_anew(1, set("waits", None));
+    stage.pass(20 * MILLI).expect("no violation");
+    let before = answered(&stage);
+    stage.ask_anew(1, Input::Get);
+    stage.pass(5 * MILLI).expect("no violation");
+    let is_answered = answered(&stage) == before + 1;
+    stage.pass(SECOND).expect("no violation");
+    stage.judge().expect("no violation");
+    is_answered
+}
+
+#[test]
+fn reads_wait_neither_for_the_disk_of_their_leader_nor_for_those_of_its_followers() {
+    for reads in [ReadMode::Lease, ReadMode::Quorum] {
+        for nodes in [&[1][..], &[2, 3], &[1, 2, 3]] {
+            let options = Options { durability: Durability::Fsync, reads, ..quiet() };
+            let stage = Stage::settled(options).expect("settled");
+            assert!(reads_past_the_disks_of(stage, nodes), "{reads:?}, with {nodes:?}");
+        }
+    }
+}
+
+#[test]
+fn a_leader_that_has_replaced_a_member_commits_with_either_follower_and_not_without_its_disk() {
+    let replaced = || {
+        let options = Options { durability: Durability::Fsync, ..quiet() };
+        let mut stage = Stage::settled(options).expect("settled");
+        stage.world.crash(NodeId(3), Loss::Everything);
+        stage.world.boot(NodeId(3));
+        stage.pass(3 * SECOND).expect("no violation");
+        stage
+    };
+    assert!(reads_past_the_disks_of(replaced(), &[1]));
+    for silent in [2, 3] {
+        let mut stage = replaced();
+        stage.block(&[silent], &[1]);
+        let before = answered(&stage);
+        stage.ask_anew(1, set("is committed", None));
+        stage.pass(20 * MILLI).expect("no violation");
+        assert_eq!(answered(&stage), before + 1, "without node {silent}");
+    }
+}
+
+#[test]
+fn proposals_wait_for_the_end_of_a_write_unless_the_disk_is_slow_and_goes_on() {
+    let cases =
+        [(0, 4 * MILLI, true), (5 * MILLI, 4 * MILLI, false), (5 * MILLI, 110 * MILLI, true)];
+    for (write_takes, pause, is_held) in cases {
+        let disk = Disks { write_max: MILLI / 2, ..quiet().disk };
+        let options = Options { durability: Durability::Fsync, disk, ..quiet() };
+        let mut stage = Stage::settled(options).expect("settled");
+        for number in 0..5 {
+            stall(&mut stage, &[1], write_takes);
+            stage.ask_anew(1, set(&format!("before {number}"), None));
+            let is_answered = |stage: &Stage| answered(stage) > number;
+            assert_eq!(stage.pass_until(20 * MILLI, is_answered), Ok(true));
+        }
+        let entries = |stage: &Stage| {
+            let core = &stage.world.seat(at(2)).expect("it runs").core;
+            (1..100).filter(|&index| core.entry(SHARD, Index(index)).is_some()).count()
+        };
+        stall(&mut stage, &[1], 300 * MILLI);
+        stage.pass(MILLI).expect("no violation");
+        let before = entries(&stage);
+        for value in ["is written", "comes meanwhile"] {
+            stage.ask_anew(1, set(value, None));
+            stage.pass(pause).expect("no violation");
+        }
+        assert_eq!(entries(&stage) - before < 2, is_held, "{write_takes} ns, and {pause} ns");
+    }
 }

@@ -293,6 +293,7 @@ impl Replica {
             // panics when its log is persisted.
             self.raw.raft.become_follower(self.raw.raft.term, 0);
         }
+        self.require_own_disk();
         Ok(())
     }
 

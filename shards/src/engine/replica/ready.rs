@@ -8,7 +8,9 @@
 //!
 //! Invariants (Ongaro, *Consensus: Bridging Theory and Practice*, 3.8 and 10.2.1):
 //! - A leader's messages leave at once, if its term is durable. Those of every other role wait
-//!   until all that was recorded with and before them is durable, and keep their order.
+//!   until all that was recorded with and before them is durable, and keep their order. Only the
+//!   answer to a round of reads, which says nothing of the log, needs no more than a durable term.
+//! - A leader commits nothing that its own disk does not have.
 //! - raft-rs is told that something is persisted in the order in which it was recorded.
 //! - An entry is applied when it is durable here, and a commit index that covers it is recorded.
 //! - Nothing is recorded or said while the store is [installed](super::installing).
@@ -92,6 +94,22 @@ impl Replica {
         assert!(is_taken, "a leader's proposal was dropped");
     }
 
+    /// Has a majority count only if the leader is in it. Reads wait until what is committed is
+    /// applied, which the leader does once its disk has it: if followers could commit alone, every
+    /// read of the shard would wait for that disk. Writes do in any case.
+    ///
+    /// A leader needs it for each member that raft-rs has got since.
+    pub(super) fn require_own_disk(&mut self) {
+        if !self.awaits_disk || !self.leads() {
+            return;
+        }
+        let raft = &mut self.raw.raft;
+        let group = |(&id, _)| (id, 1 + u64::from(id == self.me.0));
+        let groups: Vec<_> = raft.prs().iter().map(group).collect();
+        raft.enable_group_commit(true);
+        raft.assign_commit_groups(&groups);
+    }
+
     pub(super) fn work_off_ready(
         &mut self,
         now: Now,
@@ -124,6 +142,10 @@ impl Replica {
         let has_promised = self.record_hard_state(journal);
         let must_persist = snapshot.is_some() || last_entry.is_some() || has_promised;
         let awaits_disk = self.awaits_disk && !defect::is(Defect::SkippedSync);
+        if awaits_disk && !leads && (must_persist || self.unpersisted > 0) && !journal.is_stalled()
+        {
+            self.answer_rounds(courier);
+        }
         let has_nothing_to_hold = self.unpersisted > 0 && self.raw.raft.msgs.is_empty();
         if !must_persist && (has_nothing_to_hold || self.held_messages.len() >= UNSENT_MESSAGES_MAX)
         {
@@ -148,6 +170,25 @@ impl Replica {
         self.apply(now, courier);
         if !self.raw.raft.read_states.is_empty() {
             self.confirm_reads(now, courier);
+        }
+    }
+
+    /// Lets answers to rounds of reads overtake what waits for the log. Behind a disk that has
+    /// stalled they wait too, so that the leader sees that this replica is of no use.
+    fn answer_rounds(&mut self, courier: &mut Courier<'_>) {
+        // In front of the answer to a snapshot, each would have the leader probe once more.
+        if self.is_provisional || self.applied.0.0 > self.raw.raft.raft_log.persisted {
+            return;
+        }
+        let durable_term = self.durable_term;
+        let may_leave = |message: &Message| {
+            message.msg_type() == MessageType::MsgHeartbeatResponse
+                && !message.context.is_empty()
+                && Term(message.term) <= durable_term
+        };
+        while let Some(place) = self.raw.raft.msgs.iter().position(may_leave) {
+            let answer = self.raw.raft.msgs.remove(place);
+            courier.send(self, self.shard, answer);
         }
     }
 
