@@ -36,6 +36,8 @@ ANY_CORE_PORT, CORE_PORT, HTTP_PORT = 7400, 7401, 7480
 STOP_SECONDS = 15
 # What an entry with a time to live counts for against the limit of memory, beside a short value.
 REDIS_ENTRY_BYTES, CORACLE_ENTRY_BYTES = 186, 79
+# If there are any, the servers of a contestant keep their data in these directories, one each.
+DISKS = []
 
 
 class Servers:
@@ -62,6 +64,14 @@ class Servers:
 
     def subdirectory(self, name):
         path = os.path.join(self.directory, name)
+        os.makedirs(path, exist_ok=True)
+        return path
+
+    def data_directory(self, node):
+        """That of the first server, the second, and so on."""
+        path = os.path.join(self.directory, f"data-{node}")
+        if DISKS:
+            os.symlink(tempfile.mkdtemp(dir=DISKS[node - 1]), path)
         os.makedirs(path, exist_ok=True)
         return path
 
@@ -179,12 +189,12 @@ def redis(replicas=0, settings=("--appendonly", "no")):
     """A redis-server with so many asynchronous replicas."""
     with Servers() as servers:
         primary, *followers = hosts = new_hosts(replicas + 1)
-        for host in hosts:
+        for node, host in enumerate(hosts, 1):
             follow = []
             if host != primary:
                 follow = ["--replicaof", primary, str(REDIS_PORT), "--repl-diskless-load",
                           "on-empty-db", "--repl-diskless-sync-delay", "0"]
-            directory = servers.subdirectory(f"redis-{host}")
+            directory = servers.data_directory(node)
             servers.spawn(*redis_command(host, directory, *settings, *follow))
         # One that was there before would answer sooner than this one gives up.
         itself = f"process_id:{servers.processes[0].pid}\r\n"
@@ -235,7 +245,7 @@ def coracle(options, protocol="resp-cluster", durability="memory", nodes=3, core
                 "--node-id", str(node), "--members", members,
                 "--cores", str(cores or options.cores), "--shards", str(shards or options.shards),
                 "--memory", memory, "--durability", durability,
-                "--data-dir", os.path.join(servers.directory, f"data-{node}"), *flags))
+                "--data-dir", servers.data_directory(node), *flags))
         servers.wait_for("the cluster is ready", lambda: all(is_ready(host) for host in hosts), 60)
         port = CORE_PORT if protocol == "resp-cluster" else ANY_CORE_PORT
         servers.addresses = [f"{host}:{port}" for host in hosts]
