@@ -9,11 +9,13 @@
 //! outcome is known to be *not done* (the server said so, or never saw them). A write that was
 //! sent and not answered ends as *unknown*; only its caller knows whether twice is harmless.
 //! Commands of one batch for the same slot run in their order unless one is tried again.
+//! For that they share a connection: a slot that the batch writes is read from its leader.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use mio::{Events, Poll, Token};
+use proto::slot::slot_of;
 
 use crate::access::Access;
 use crate::address::Address;
@@ -114,6 +116,8 @@ struct Job<'a> {
 /// A batch on its way.
 struct Batch<'a> {
     jobs: Vec<Job<'a>>,
+    /// The slots that any of the commands writes.
+    written: HashSet<u16>,
     ready: VecDeque<usize>,
     later: Vec<(Instant, usize)>,
     unfinished: usize,
@@ -327,7 +331,7 @@ impl Client {
             let Some(job) = batch.jobs.get_mut(index) else { continue };
             let target = match &job.redirect {
                 Some(redirect) => Some(redirect.address.clone()),
-                None => self.target(job.command),
+                None => self.target(job, &batch.written),
             };
             let Some(address) = target else {
                 self.map_wanted = true;
@@ -370,9 +374,15 @@ impl Client {
         }
     }
 
-    fn target(&mut self, command: &Command<'_>) -> Option<Address> {
+    fn target(&mut self, job: &Job<'_>, written: &HashSet<u16>) -> Option<Address> {
         match self.options.routing {
-            Routing::Cluster => self.picker.pick(&self.map, command).cloned(),
+            Routing::Cluster => {
+                let slot = slot_of(job.command.key());
+                if written.contains(&slot) {
+                    return Picker::leader(&self.map, slot).cloned();
+                }
+                self.picker.pick(&self.map, job.command).cloned()
+            }
             Routing::Direct => {
                 let turn = self.seed_turn % self.options.seeds.len();
                 self.options.seeds.get(turn).cloned()
@@ -577,8 +587,10 @@ impl<'a> Batch<'a> {
             redirects: 0,
             attempts: 0,
         };
+        let writes = commands.iter().filter(|command| !command.is_read());
         Batch {
             jobs: commands.iter().map(job).collect(),
+            written: writes.map(|command| slot_of(command.key())).collect(),
             ready: (0..commands.len()).collect(),
             later: Vec::new(),
             unfinished: commands.len(),

@@ -54,6 +54,11 @@ impl Picker {
         Picker { read_from, turn: 0 }
     }
 
+    /// The leader of `slot`, whatever the rule is; none if the map does not cover it.
+    pub(crate) fn leader(map: &ClusterMap, slot: u16) -> Option<&Address> {
+        map.servers().get(usize::from(map.leader(slot)?))
+    }
+
     /// The server for `command`; none if the map does not cover its slot.
     pub fn pick<'a>(&mut self, map: &'a ClusterMap, command: &Command<'_>) -> Option<&'a Address> {
         let holders = map.holders(proto::slot::slot_of(command.key()));

@@ -441,3 +441,50 @@ fn a_seed_that_refuses_until_the_deadline_is_left() {
     assert_eq!(client.get(b"k").expect_err("refused").class(), Class::NotDone);
     assert!(client.get(b"k").expect("the other answers").is_some());
 }
+
+fn ok() -> Act {
+    Act::Say("+OK\r\n".into())
+}
+
+fn set(key: &[u8]) -> Command<'_> {
+    Command::Set { key, value: b"v", options: SetOptions::default() }
+}
+
+/// A server that names itself the leader of all slots, and these its replicas.
+fn lead(
+    replicas: Vec<Address>,
+    script: impl Fn(&[String]) -> Act + Send + Sync + 'static,
+) -> Address {
+    let (listener, own) = reserved();
+    let servers = [vec![own], replicas].concat();
+    let script = move |arguments: &[String]| match arguments[0].as_str() {
+        "CLUSTER" => slots(&Vec::from_iter(&servers)),
+        "READONLY" => ok(),
+        _ => script(arguments),
+    };
+    serve_on(listener, Arc::new(script))
+}
+
+/// What the reads of a batch found. Nothing may have failed.
+fn found(outcomes: Vec<Result<Reply, Error>>) -> Vec<String> {
+    let text = |outcome: Result<Reply, Error>| match outcome.expect("a reply") {
+        Reply::Value(value) => String::from_utf8(value?.bytes).ok(),
+        _ => None,
+    };
+    outcomes.into_iter().filter_map(text).collect()
+}
+
+#[test]
+fn a_batch_reads_what_it_writes_from_the_leader() {
+    let replica = serve(|arguments| if is(arguments, "GET") { bulk("replica") } else { ok() });
+    let leader =
+        lead(vec![replica], |arguments| if is(arguments, "GET") { bulk("leader") } else { ok() });
+    for read_from in [ReadFrom::Replica, ReadFrom::Stale] {
+        let options = Options { read_from, ..Options::new(vec![leader.clone()]) };
+        let mut client = Client::connect(options).expect("a client");
+        let (get, other) = (Command::Get { key: b"k" }, Command::Get { key: b"other" });
+        let values = found(client.pipeline(&[get, get, set(b"k"), get, get, other, other]));
+        assert_eq!(values[..4], ["leader"; 4]);
+        assert_ne!(values[4], values[5], "other slots are still spread");
+    }
+}
