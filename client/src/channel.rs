@@ -160,8 +160,10 @@ impl Channel {
     pub fn advance_output(&mut self, sent: usize) {
         self.sent += sent;
         self.allowed = self.allowed.map(|allowed| allowed.saturating_sub(sent));
-        if self.sent >= self.output.len() {
-            self.output.clear();
+        // A busy connection may never have sent everything. From the half on, moving the rest costs
+        // no more than sending did.
+        if self.sent >= self.output.len().div_ceil(2) {
+            self.output.drain(..self.sent.min(self.output.len()));
             self.sent = 0;
         }
     }
@@ -369,5 +371,20 @@ mod tests {
         let mut channel = Channel::new(Protocol::Binary, 10);
         assert!(channel.push(&Command::Get { key: b"" }, 1).is_err());
         assert!(channel.is_idle() && channel.output().is_empty());
+    }
+
+    #[test]
+    fn what_was_sent_is_not_kept_although_more_always_waits() {
+        let mut channel = Channel::new(Protocol::Resp, 2);
+        channel.push(&GET, 0).expect("room");
+        let request = channel.output().to_vec();
+        for ticket in 1..100 {
+            channel.push(&GET, ticket).expect("room");
+            channel.advance_output(request.len());
+            channel.receive(b"$-1\r\n");
+            assert_eq!(tickets(&mut channel), [ticket - 1]);
+            assert_eq!(channel.output(), request);
+            assert!(channel.output.len() <= 2 * request.len());
+        }
     }
 }
