@@ -122,6 +122,15 @@ impl Channel {
         if self.is_full() {
             return Err(PushError::Full);
         }
+        Ok(self.push_anyway(command, ticket)?)
+    }
+
+    /// Takes a request even if the channel is full: one that must follow what was just put aside.
+    pub(crate) fn push_anyway(
+        &mut self,
+        command: &Command<'_>,
+        ticket: Ticket,
+    ) -> Result<(), EncodeError> {
         self.protocol.encode(command, self.read_from, self.next_opaque, &mut self.output)?;
         self.next_opaque = self.next_opaque.wrapping_add(1);
         self.in_flight.push_back(Some(ticket));

@@ -19,7 +19,7 @@ use proto::slot::slot_of;
 
 use crate::access::Access;
 use crate::address::Address;
-use crate::channel::{Channel, ChannelError, PushError};
+use crate::channel::{Channel, ChannelError};
 use crate::cluster_map::ClusterMap;
 use crate::command::{Command, Reply, SetOptions, Value};
 use crate::error::{Class, Error};
@@ -65,7 +65,8 @@ pub struct Options {
     pub deadline: Duration,
     /// How long one attempt to connect may take.
     pub connect_timeout: Duration,
-    /// Requests in flight per connection; the rest of a batch waits. At least one.
+    /// Requests in flight per connection; the rest of a batch waits. At least one. A command
+    /// never waits behind its ASKING, which can make it one more.
     pub in_flight_max: usize,
 }
 
@@ -356,12 +357,9 @@ impl Client {
                 link.channel.push_aside(ASKING);
             }
             job.redirect = None;
-            match link.channel.push(job.command, index as u64) {
-                Ok(()) => {}
-                Err(PushError::Full) => batch.ready.push_back(index),
-                Err(PushError::Encode(error)) => {
-                    batch.finish(index, Err(Error::Invalid(error.to_string())));
-                }
+            // ASKING holds for the next request, and may have taken the last place.
+            if let Err(error) = link.channel.push_anyway(job.command, index as u64) {
+                batch.finish(index, Err(Error::Invalid(error.to_string())));
             }
         }
         let tokens: Vec<Token> = self.links.keys().copied().collect();

@@ -488,3 +488,19 @@ fn a_batch_reads_what_it_writes_from_the_leader() {
         assert_ne!(values[4], values[5], "other slots are still spread");
     }
 }
+
+#[test]
+fn asking_and_its_command_stay_together_on_a_full_connection() {
+    let seen = Arc::new(Mutex::new(Vec::new()));
+    let seen_by = Arc::clone(&seen);
+    let importer = serve(move |arguments| {
+        seen_by.lock().expect("a lock").push(arguments.join(" "));
+        if is(arguments, "ASKING") { ok() } else { bulk("there") }
+    });
+    let leader = lead(vec![], move |_| Act::Say(format!("-ASK 7 {importer}\r\n")));
+    let options = Options { in_flight_max: 1, ..Options::new(vec![leader]) };
+    let mut client = Client::connect(options).expect("a client");
+    let gets = [Command::Get { key: b"a" }, Command::Get { key: b"b" }];
+    assert_eq!(found(client.pipeline(&gets)), ["there"; 2]);
+    assert_eq!(*seen.lock().expect("a lock"), ["ASKING", "GET a", "ASKING", "GET b"]);
+}
