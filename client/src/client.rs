@@ -11,7 +11,8 @@
 //! Commands of one batch for the same slot run in their order unless one is tried again.
 //! For that they share a connection: a slot that the batch writes is read from its leader.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, HashMap, HashSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use mio::{Events, Poll, Token};
@@ -119,8 +120,13 @@ struct Batch<'a> {
     jobs: Vec<Job<'a>>,
     /// The slots that any of the commands writes.
     written: HashSet<u16>,
+    /// The jobs that need a server.
     ready: VecDeque<usize>,
-    later: Vec<(Instant, usize)>,
+    /// The jobs that wait for room on a link. A new map does not move them: they would overtake
+    /// those in flight.
+    waiting: HashMap<Token, VecDeque<usize>>,
+    /// The jobs that are tried again, by their time and then in their order.
+    later: BinaryHeap<Reverse<(Instant, usize)>>,
     unfinished: usize,
     deadline: Instant,
 }
@@ -320,16 +326,29 @@ impl Client {
     /// When the loop has something to do even if no socket has.
     fn next_event(&self, batch: &Batch<'_>) -> Instant {
         let connecting = self.links.values().filter_map(Link::connect_deadline);
-        let later = batch.later.iter().map(|(at, _)| *at);
+        let later = batch.later.peek().map(|Reverse((at, _))| *at);
         let map = self.map_fetched_at.filter(|_| self.map_wanted).map(|at| at + MAP_INTERVAL);
         connecting.chain(later).chain(map).fold(batch.deadline, Instant::min)
     }
 
     /// Gives every command that can be sent to its link, and sends.
     fn dispatch(&mut self, batch: &mut Batch<'_>, now: Instant) {
-        for _ in 0..batch.ready.len() {
-            let Some(index) = batch.ready.pop_front() else { break };
-            let Some(job) = batch.jobs.get_mut(index) else { continue };
+        self.route(batch, now);
+        let tokens: Vec<Token> = self.links.keys().copied().collect();
+        for token in tokens {
+            let Some(link) = self.links.get_mut(&token) else { continue };
+            batch.fill(token, &mut link.channel);
+            let state = link.send(now);
+            if !matches!(state, LinkState::Alive) {
+                self.close(token, &state, batch, now);
+            }
+        }
+    }
+
+    /// Lets every job that is ready wait for the link to its server.
+    fn route(&mut self, batch: &mut Batch<'_>, now: Instant) {
+        while let Some(index) = batch.ready.pop_front() {
+            let Some(job) = batch.jobs.get(index) else { continue };
             let target = match &job.redirect {
                 Some(redirect) => Some(redirect.address.clone()),
                 None => self.target(job, &batch.written),
@@ -340,34 +359,12 @@ impl Client {
                 batch.again(index, now, Error::Refused { class: Class::NotDone, text });
                 continue;
             };
-            let link = match self.link(&address, now) {
-                Ok(link) => link,
+            match self.link(&address, now) {
+                Ok(token) => batch.waiting.entry(token).or_default().push_back(index),
                 Err(source) => {
                     self.server_failed();
                     batch.again(index, now, Error::Connect { address, source });
-                    continue;
                 }
-            };
-            if link.channel.is_full() {
-                batch.ready.push_back(index);
-                continue;
-            }
-            let asks = matches!(&job.redirect, Some(r) if r.scope == RedirectScope::Ask);
-            if asks {
-                link.channel.push_aside(ASKING);
-            }
-            job.redirect = None;
-            // ASKING holds for the next request, and may have taken the last place.
-            if let Err(error) = link.channel.push_anyway(job.command, index as u64) {
-                batch.finish(index, Err(Error::Invalid(error.to_string())));
-            }
-        }
-        let tokens: Vec<Token> = self.links.keys().copied().collect();
-        for token in tokens {
-            let Some(link) = self.links.get_mut(&token) else { continue };
-            let state = link.send(now);
-            if !matches!(state, LinkState::Alive) {
-                self.close(token, &state, batch, now);
             }
         }
     }
@@ -388,25 +385,22 @@ impl Client {
         }
     }
 
-    fn link(&mut self, address: &Address, now: Instant) -> std::io::Result<&mut Link> {
-        let token = match self.link_of.get(address) {
-            Some(token) => *token,
-            None => {
-                let token = Token(self.next_token);
-                let access = &self.options.access;
-                let channel = Channel::new(self.options.protocol, self.options.in_flight_max)
-                    .let_in_by(access)
-                    .reading_from(self.options.read_from);
-                let deadline = now + self.options.connect_timeout;
-                let registry = self.poll.registry();
-                let link = Link::open(address, access, channel, registry, token, deadline)?;
-                self.next_token += 1;
-                self.links.insert(token, link);
-                self.link_of.insert(address.clone(), token);
-                token
-            }
-        };
-        self.links.get_mut(&token).ok_or_else(|| std::io::ErrorKind::NotConnected.into())
+    fn link(&mut self, address: &Address, now: Instant) -> std::io::Result<Token> {
+        if let Some(token) = self.link_of.get(address) {
+            return Ok(*token);
+        }
+        let token = Token(self.next_token);
+        let access = &self.options.access;
+        let channel = Channel::new(self.options.protocol, self.options.in_flight_max)
+            .let_in_by(access)
+            .reading_from(self.options.read_from);
+        let deadline = now + self.options.connect_timeout;
+        let registry = self.poll.registry();
+        let link = Link::open(address, access, channel, registry, token, deadline)?;
+        self.next_token += 1;
+        self.links.insert(token, link);
+        self.link_of.insert(address.clone(), token);
+        Ok(token)
     }
 
     fn server_failed(&mut self) {
@@ -470,8 +464,10 @@ impl Client {
         self.server_failed();
         let seen = link.is_heard();
         let address = link.address.clone();
-        for ticket in link.channel.abandon() {
-            let index = ticket as usize;
+        let carried = link.channel.abandon().map(|ticket| (ticket as usize, seen));
+        // Those that waited behind them take the same pause, so that they stay behind them.
+        let waiting = batch.waiting.remove(&token).unwrap_or_default();
+        for (index, seen) in carried.chain(waiting.into_iter().map(|index| (index, false))) {
             let Some(job) = batch.jobs.get(index) else { continue };
             let class =
                 if seen { Class::of_unanswered(job.command.is_read()) } else { Class::NotDone };
@@ -590,7 +586,8 @@ impl<'a> Batch<'a> {
             jobs: commands.iter().map(job).collect(),
             written: writes.map(|command| slot_of(command.key())).collect(),
             ready: (0..commands.len()).collect(),
-            later: Vec::new(),
+            waiting: HashMap::new(),
+            later: BinaryHeap::new(),
             unfinished: commands.len(),
             deadline,
         }
@@ -609,9 +606,10 @@ impl<'a> Batch<'a> {
         if let Some(job) = self.jobs.get_mut(index) {
             let backoff = BACKOFF_MIN.saturating_mul(1 << job.attempts.min(16)).min(BACKOFF_MAX);
             job.attempts += 1;
+            job.redirect = None;
             job.redirects = 0;
             job.latest = Some(error);
-            self.later.push((now + backoff, index));
+            self.later.push(Reverse((now + backoff, index)));
         }
     }
 
@@ -625,14 +623,28 @@ impl<'a> Batch<'a> {
 
     /// What has waited long enough is ready.
     fn wake(&mut self, now: Instant) {
-        let ready = &mut self.ready;
-        self.later.retain(|(at, index)| {
-            let waits = *at > now;
-            if !waits {
-                ready.push_back(*index);
+        while let Some(&Reverse((at, index))) = self.later.peek()
+            && at <= now
+        {
+            self.later.pop();
+            self.ready.push_back(index);
+        }
+    }
+
+    /// Gives a link as many of the jobs that wait for it as it has room for.
+    fn fill(&mut self, token: Token, channel: &mut Channel) {
+        while !channel.is_full()
+            && let Some(index) = self.waiting.get_mut(&token).and_then(VecDeque::pop_front)
+        {
+            let Some(job) = self.jobs.get_mut(index) else { continue };
+            if job.redirect.take().is_some_and(|redirect| redirect.scope == RedirectScope::Ask) {
+                channel.push_aside(ASKING);
             }
-            waits
-        });
+            // ASKING holds for the next request, and may have taken the last place.
+            if let Err(error) = channel.push_anyway(job.command, index as u64) {
+                self.finish(index, Err(Error::Invalid(error.to_string())));
+            }
+        }
     }
 
     fn fail_all(&mut self, error: &std::io::Error) {

@@ -504,3 +504,36 @@ fn asking_and_its_command_stay_together_on_a_full_connection() {
     assert_eq!(found(client.pipeline(&gets)), ["there"; 2]);
     assert_eq!(*seen.lock().expect("a lock"), ["ASKING", "GET a", "ASKING", "GET b"]);
 }
+
+#[test]
+fn a_long_batch_ends_before_its_deadline_and_in_its_order() {
+    let requests = AtomicUsize::new(0);
+    let leader = lead(vec![], move |_| {
+        Act::Say(format!(":{}\r\n", requests.fetch_add(1, Ordering::Relaxed)))
+    });
+    // Many times what it takes, and a fraction of what it would if each turn saw every command.
+    let deadline = Duration::from_secs(60);
+    let options = Options { deadline, in_flight_max: 8, ..Options::new(vec![leader]) };
+    let mut client = Client::connect(options).expect("a client");
+    let commands = vec![Command::Increment { key: b"n", delta: 1 }; 200_000];
+    for (number, outcome) in (0..).zip(client.pipeline(&commands)) {
+        assert_eq!(outcome.expect("a reply"), Reply::Counter(number));
+    }
+}
+
+#[test]
+fn commands_that_waited_for_a_lost_connection_are_sent_once_and_in_their_order() {
+    let seen = Arc::new(Mutex::new(Vec::new()));
+    let seen_by = Arc::clone(&seen);
+    let sound = serve(move |arguments| {
+        seen_by.lock().expect("a lock").push(arguments.join(" "));
+        if is(arguments, "GET") { bulk("v") } else { ok() }
+    });
+    let seeds = vec![serve(|_| Act::Close), sound];
+    let options = Options { routing: Routing::Direct, in_flight_max: 2, ..Options::new(seeds) };
+    let mut client = Client::connect(options).expect("a client");
+    let outcomes = client.pipeline(&[set(b"a"), Command::Get { key: b"b" }, set(b"b"), set(b"c")]);
+    let classes = outcomes.iter().map(|outcome| outcome.as_ref().err().map(Error::class));
+    assert_eq!(Vec::from_iter(classes), [Some(Class::Unknown), None, None, None]);
+    assert_eq!(*seen.lock().expect("a lock"), ["GET b", "SET b v", "SET c v"]);
+}
