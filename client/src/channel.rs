@@ -46,6 +46,9 @@ pub enum ChannelError {
     /// The server does not take the password. It has seen nothing else.
     #[error("{0}")]
     Denied(String),
+    /// The server has no room for the connection. It has run nothing.
+    #[error("{0}")]
+    NoRoom(String),
     /// The answer is that of another request.
     #[error("the answer to request {got} came instead of that to {expected}")]
     OutOfOrder {
@@ -68,6 +71,8 @@ pub struct Channel {
     sent: usize,
     /// How much more may be sent before the server has accepted the password, if it has not yet.
     allowed: Option<usize>,
+    /// Whether any answer has come. Only the first can turn the connection away.
+    has_answered: bool,
     input: Vec<u8>,
     /// Bytes of the input that answers have used up.
     used: usize,
@@ -108,6 +113,7 @@ impl Channel {
             output: Vec::new(),
             sent: 0,
             allowed: None,
+            has_answered: false,
             input: Vec::new(),
             used: 0,
             needed: 0,
@@ -206,7 +212,13 @@ impl Channel {
                         return Ok(None);
                     }
                     Decoded::Push { consumed } => (self.used..self.used + consumed, None, false),
-                    Decoded::Answer { opaque, consumed, .. } => {
+                    Decoded::Answer { answer, opaque, consumed } => {
+                        if !self.has_answered
+                            && let Some(text) = answer.lack_of_room()
+                        {
+                            return Err(ChannelError::NoRoom(text));
+                        }
+                        self.has_answered = true;
                         (self.used..self.used + consumed, opaque, true)
                     }
                 };

@@ -325,6 +325,9 @@ impl Client {
 
     /// When the loop has something to do even if no socket has.
     fn next_event(&self, batch: &Batch<'_>) -> Instant {
+        if !batch.ready.is_empty() {
+            return Instant::now();
+        }
         let connecting = self.links.values().filter_map(Link::connect_deadline);
         let later = batch.later.peek().map(|Reverse((at, _))| *at);
         let map = self.map_fetched_at.filter(|_| self.map_wanted).map(|at| at + MAP_INTERVAL);
@@ -338,9 +341,11 @@ impl Client {
         for token in tokens {
             let Some(link) = self.links.get_mut(&token) else { continue };
             batch.fill(token, &mut link.channel);
-            let state = link.send(now);
-            if !matches!(state, LinkState::Alive) {
-                self.close(token, &state, batch, now);
+            match link.send(now) {
+                LinkState::Alive => {}
+                // The server may have answered, or said why it takes nothing, before it closed.
+                LinkState::Lost => self.drive(token, batch, now),
+                state => self.close(token, &state, batch, now),
             }
         }
     }
@@ -462,7 +467,7 @@ impl Client {
         let Some(mut link) = self.links.remove(&token) else { return };
         self.link_of.remove(&link.address);
         self.server_failed();
-        let seen = link.is_heard();
+        let seen = link.is_heard() && !matches!(state, LinkState::NeverMade(_));
         let address = link.address.clone();
         let carried = link.channel.abandon().map(|ticket| (ticket as usize, seen));
         // Those that waited behind them take the same pause, so that they stay behind them.

@@ -30,7 +30,7 @@ pub(crate) struct Link {
 pub(crate) enum LinkState {
     /// Go on.
     Alive,
-    /// The connection was never made; the server has seen nothing.
+    /// The connection was never made, or turned away; the server has run nothing.
     NeverMade(io::Error),
     /// It ended: the peer closed it, or it broke.
     Lost,
@@ -102,6 +102,9 @@ impl Link {
         match self.receive(take) {
             Ok(Received::Open) => sent,
             Ok(Received::Closed) | Err(ReceiveError::Socket) => LinkState::Lost,
+            Err(ReceiveError::Channel(ChannelError::NoRoom(text))) => {
+                LinkState::NeverMade(io::Error::new(io::ErrorKind::ConnectionRefused, text))
+            }
             Err(ReceiveError::Channel(error)) => LinkState::Garbled(error),
         }
     }

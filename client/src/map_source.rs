@@ -125,12 +125,17 @@ impl Replies {
         Ok(Replies { stream, input: Vec::new() })
     }
 
-    /// The next whole reply.
+    /// The next whole reply. A server without room counts as one that cannot be reached.
     fn next(&mut self) -> io::Result<Vec<u8>> {
         let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
         let (mut scanner, mut chunk) = (Scanner::default(), [0; 16 << 10]);
         loop {
             if let Scanned::Reply { consumed, .. } = scanner.scan(&self.input).map_err(invalid)? {
+                if let Ok(Decoded::Answer { answer, .. }) = Protocol::Resp.decode(&self.input)
+                    && let Some(text) = answer.lack_of_room()
+                {
+                    return Err(io::Error::new(io::ErrorKind::ConnectionRefused, text));
+                }
                 let rest = self.input.split_off(consumed);
                 return Ok(std::mem::replace(&mut self.input, rest));
             }

@@ -537,3 +537,33 @@ fn commands_that_waited_for_a_lost_connection_are_sent_once_and_in_their_order()
     assert_eq!(Vec::from_iter(classes), [Some(Class::Unknown), None, None, None]);
     assert_eq!(*seen.lock().expect("a lock"), ["GET b", "SET b v", "SET c v"]);
 }
+
+const NO_ROOM: &str = "-ERR max number of clients reached\r\n";
+
+#[test]
+fn a_server_without_room_is_one_that_cannot_be_reached() {
+    let (full, sound) = (serve(|_| Act::Say(NO_ROOM.into())), serve(|_| ok()));
+    for access in [Access::default(), knowing("secret")] {
+        let routed = Options { access, ..Options::new(vec![full.clone()]) };
+        let error = Client::connect(routed.clone()).expect_err("no room");
+        assert!(matches!(error, Error::Connect { .. }), "{error:?}");
+        assert!(error.to_string().contains("max number of clients"), "{error}");
+        let seeds = vec![full.clone(), sound.clone()];
+        let options = Options { seeds, routing: Routing::Direct, ..routed };
+        let outcomes =
+            Client::connect(options).expect("a client").pipeline(&[set(b"a"), set(b"b")]);
+        assert!(outcomes.iter().all(Result::is_ok), "{outcomes:?}");
+    }
+}
+
+#[test]
+fn a_lack_of_room_after_other_answers_says_nothing_about_later_writes() {
+    let server = serve(|arguments| match arguments[1].as_str() {
+        "first" => ok(),
+        "second" => Act::Say(NO_ROOM.into()),
+        _ => Act::Close,
+    });
+    let outcomes = direct(vec![server]).pipeline(&[set(b"first"), set(b"second"), set(b"third")]);
+    let classes = outcomes.iter().map(|outcome| outcome.as_ref().err().map(Error::class));
+    assert_eq!(Vec::from_iter(classes), [None, Some(Class::NotDone), Some(Class::Unknown)]);
+}

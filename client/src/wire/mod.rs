@@ -57,6 +57,17 @@ pub enum Answer<'a> {
 }
 
 impl Answer<'_> {
+    /// The server's words, if they say that it has no room for another connection. It says so
+    /// first of all, in place of running anything, and closes.
+    pub(crate) fn lack_of_room(&self) -> Option<String> {
+        match self {
+            Answer::Refused(refusal) if refusal.text.starts_with(resp::NO_ROOM) => {
+                Some(String::from_utf8_lossy(refusal.text).into_owned())
+            }
+            _ => None,
+        }
+    }
+
     /// Why the server does not let in who has shown a password, if this is its answer to that.
     pub(crate) fn denial(&self) -> Option<String> {
         match self {

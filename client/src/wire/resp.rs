@@ -20,6 +20,10 @@ pub const READONLY: &[u8] = b"*1\r\n$8\r\nREADONLY\r\n";
 /// Lets a connection read from a replica as it is.
 pub const READONLY_STALE: &[u8] = b"*2\r\n$8\r\nREADONLY\r\n$5\r\nSTALE\r\n";
 
+/// How the error begins by which a server turns a connection away. Redis Cluster ends it in words
+/// of its own.
+pub(super) const NO_ROOM: &[u8] = b"ERR max number of clients";
+
 /// Errors after which the same request may succeed a little later.
 const TRANSIENT: [&str; 6] =
     ["TRYAGAIN", "CLUSTERDOWN", "LOADING", "BUSY", "MASTERDOWN", "READONLY"];
