@@ -15,17 +15,38 @@ pub struct Address {
 }
 
 impl Address {
-    /// The socket address. A host that is not an IP address is looked up, which may block for as
-    /// long as the system's resolver allows.
+    /// The first socket address. A host that is not an IP address is looked up, which may block for
+    /// as long as the system's resolver allows.
     ///
     /// # Errors
     /// If the host is not known.
     pub fn resolve(&self) -> io::Result<SocketAddr> {
-        (&*self.host, self.port)
-            .to_socket_addrs()?
-            .next()
-            .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the host has no address"))
+        self.resolve_all()?.into_iter().next().ok_or_else(no_address)
     }
+
+    /// All socket addresses, the preferred one first. A server may listen on only one of them.
+    pub(crate) fn resolve_all(&self) -> io::Result<Vec<SocketAddr>> {
+        Ok((&*self.host, self.port).to_socket_addrs()?.collect())
+    }
+}
+
+/// What `connect` makes of the first socket address at which it succeeds, or its last error.
+pub(crate) fn first_reached<T>(
+    sockets: impl Iterator<Item = SocketAddr>,
+    mut connect: impl FnMut(SocketAddr) -> io::Result<T>,
+) -> io::Result<T> {
+    let mut last = no_address();
+    for socket in sockets {
+        match connect(socket) {
+            Ok(made) => return Ok(made),
+            Err(error) => last = error,
+        }
+    }
+    Err(last)
+}
+
+fn no_address() -> io::Error {
+    io::Error::new(io::ErrorKind::NotFound, "the host has no address")
 }
 
 impl From<SocketAddr> for Address {
@@ -82,5 +103,15 @@ mod tests {
         for wrong in ["", "7400", ":7400", "host:", "host:0", "host:65536", "a b:1", "host:1x"] {
             assert!(wrong.parse::<Address>().is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn the_addresses_of_a_host_are_tried_until_one_is_reached() {
+        let sockets = [1, 2, 3].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        let connect = |socket: SocketAddr| match socket.port() {
+            1 => Err(io::ErrorKind::ConnectionRefused.into()),
+            port => Ok(port),
+        };
+        assert_eq!(first_reached(sockets.into_iter(), connect).ok(), Some(2));
     }
 }

@@ -13,6 +13,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, HashSet, VecDeque};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use mio::{Events, Poll, Token};
@@ -102,6 +103,8 @@ pub struct Client {
     map_fetched_at: Option<Instant>,
     seed_turn: usize,
     picker: Picker,
+    /// The system's resolver, except in tests, which cannot teach it names.
+    look_up: fn(&Address) -> std::io::Result<Vec<SocketAddr>>,
 }
 
 /// A command of a batch on its way.
@@ -166,6 +169,7 @@ impl Client {
             map_fetched_at: None,
             seed_turn: options.seeds.len() - 1,
             picker: Picker::new(options.read_from),
+            look_up: Address::resolve_all,
             options,
         };
         if routed {
@@ -352,6 +356,8 @@ impl Client {
 
     /// Lets every job that is ready wait for the link to its server.
     fn route(&mut self, batch: &mut Batch<'_>, now: Instant) {
+        // A lookup may block for long, so one that fails does so for all jobs of its server.
+        let mut failed: HashMap<Address, std::io::Error> = HashMap::new();
         while let Some(index) = batch.ready.pop_front() {
             let Some(job) = batch.jobs.get(index) else { continue };
             let target = match &job.redirect {
@@ -364,13 +370,20 @@ impl Client {
                 batch.again(index, now, Error::Refused { class: Class::NotDone, text });
                 continue;
             };
-            match self.link(&address, now) {
+            let link = match failed.get(&address) {
+                Some(source) => Err(copy_of(source)),
+                None => self.link(&address),
+            };
+            match link {
                 Ok(token) => batch.waiting.entry(token).or_default().push_back(index),
                 Err(source) => {
-                    self.server_failed();
+                    failed.entry(address.clone()).or_insert_with(|| copy_of(&source));
                     batch.again(index, now, Error::Connect { address, source });
                 }
             }
+        }
+        if !failed.is_empty() {
+            self.server_failed();
         }
     }
 
@@ -390,7 +403,7 @@ impl Client {
         }
     }
 
-    fn link(&mut self, address: &Address, now: Instant) -> std::io::Result<Token> {
+    fn link(&mut self, address: &Address) -> std::io::Result<Token> {
         if let Some(token) = self.link_of.get(address) {
             return Ok(*token);
         }
@@ -399,9 +412,10 @@ impl Client {
         let channel = Channel::new(self.options.protocol, self.options.in_flight_max)
             .let_in_by(access)
             .reading_from(self.options.read_from);
-        let deadline = now + self.options.connect_timeout;
+        let sockets = (self.look_up)(address)?;
+        let deadline = Instant::now() + self.options.connect_timeout;
         let registry = self.poll.registry();
-        let link = Link::open(address, access, channel, registry, token, deadline)?;
+        let link = Link::open(address, sockets, access, channel, registry, token, deadline)?;
         self.next_token += 1;
         self.links.insert(token, link);
         self.link_of.insert(address.clone(), token);
@@ -462,8 +476,13 @@ impl Client {
         }
     }
 
-    /// Ends a link. What it carried is tried again or ends by its class.
+    /// Ends a link. What it carried is tried again or ends by its class. One that has reached
+    /// nobody goes on instead if its host has another address.
     fn close(&mut self, token: Token, state: &LinkState, batch: &mut Batch<'_>, now: Instant) {
+        let (registry, deadline) = (self.poll.registry(), now + self.options.connect_timeout);
+        if self.links.get_mut(&token).is_some_and(|link| link.try_next(registry, token, deadline)) {
+            return;
+        }
         let Some(mut link) = self.links.remove(&token) else { return };
         self.link_of.remove(&link.address);
         self.server_failed();
@@ -478,8 +497,7 @@ impl Client {
                 if seen { Class::of_unanswered(job.command.is_read()) } else { Class::NotDone };
             let error = match state {
                 LinkState::NeverMade(source) => {
-                    let source = std::io::Error::new(source.kind(), source.to_string());
-                    Error::Connect { address: address.clone(), source }
+                    Error::Connect { address: address.clone(), source: copy_of(source) }
                 }
                 LinkState::Garbled(ChannelError::Denied(text)) => {
                     let (address, text) = (address.clone(), text.clone());
@@ -537,6 +555,10 @@ impl Client {
             batch.finish(index, Err(latest.unwrap_or(not_sent)));
         }
     }
+}
+
+fn copy_of(error: &std::io::Error) -> std::io::Error {
+    std::io::Error::new(error.kind(), error.to_string())
 }
 
 fn mismatch(reply: &Reply) -> Error {
@@ -661,5 +683,51 @@ impl<'a> Batch<'a> {
     fn outcomes(self) -> Vec<Result<Reply, Error>> {
         let lost = || Err(Error::DeadlinePassed { class: Class::Unknown });
         self.jobs.into_iter().map(|job| job.outcome.unwrap_or_else(lost)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::TcpListener;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+
+    const GET: Command<'_> = Command::Get { key: b"k" };
+
+    fn direct(port: u16) -> Client {
+        let seeds = vec![Address { host: "name".into(), port }];
+        let options = Options { routing: Routing::Direct, ..Options::new(seeds) };
+        Client::connect(options).expect("a client")
+    }
+
+    #[test]
+    fn a_server_is_reached_at_a_later_address_of_its_name() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let mut client = direct(listener.local_addr().expect("an address").port());
+        client.look_up =
+            |address| Ok(vec![([127, 97, 53, 1], 1).into(), ([127, 0, 0, 1], address.port).into()]);
+        std::thread::spawn(move || {
+            let (mut stream, _) = listener.accept().expect("a connection");
+            while stream.read(&mut [0; 64]).is_ok_and(|received| received > 0) {
+                stream.write_all(b"$-1\r\n").expect("sent");
+            }
+        });
+        assert_eq!(client.get(b"k").expect("a miss"), None);
+    }
+
+    #[test]
+    fn a_name_that_is_not_known_is_looked_up_once_for_all_commands() {
+        static LOOKUPS: AtomicUsize = AtomicUsize::new(0);
+        let mut client = direct(1);
+        client.look_up = |_| {
+            LOOKUPS.fetch_add(1, Ordering::Relaxed);
+            Err(std::io::ErrorKind::NotFound.into())
+        };
+        let now = Instant::now();
+        let mut batch = Batch::new(&[GET; 100], now);
+        client.dispatch(&mut batch, now);
+        assert_eq!((LOOKUPS.load(Ordering::Relaxed), batch.later.len()), (1, 100));
     }
 }

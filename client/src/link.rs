@@ -2,6 +2,7 @@
 //! [`Channel`].
 
 use std::io::{self, IoSlice, Read, Write};
+use std::net::SocketAddr;
 use std::time::Instant;
 
 use mio::net::TcpStream;
@@ -10,7 +11,7 @@ use sockets::Transfer;
 use sockets::encryption::Encryption;
 
 use crate::access::Access;
-use crate::address::Address;
+use crate::address::{Address, first_reached};
 use crate::channel::{Channel, ChannelError, Ticket};
 use crate::wire::Answer;
 
@@ -20,6 +21,8 @@ pub(crate) struct Link {
     pub address: Address,
     pub channel: Channel,
     stream: TcpStream,
+    /// The socket addresses of the host that are left to try; none once one was reached.
+    untried: std::vec::IntoIter<SocketAddr>,
     encryption: Option<Encryption>,
     connected: bool,
     connect_deadline: Instant,
@@ -49,9 +52,10 @@ enum ReceiveError {
 }
 
 impl Link {
-    /// Starts to connect.
+    /// Starts to connect to the first of `sockets`, which are those of `address`.
     pub fn open(
         address: &Address,
+        sockets: Vec<SocketAddr>,
         access: &Access,
         channel: Channel,
         registry: &Registry,
@@ -59,10 +63,18 @@ impl Link {
         connect_deadline: Instant,
     ) -> io::Result<Link> {
         let encryption = access.session(address)?.map(Encryption::new);
-        let mut stream = TcpStream::connect(address.resolve()?)?;
-        registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)?;
+        let mut untried = sockets.into_iter();
+        let stream = dial(&mut untried, registry, token)?;
         let (address, connected) = (address.clone(), false);
-        Ok(Link { address, channel, stream, encryption, connected, connect_deadline })
+        Ok(Link { address, channel, stream, untried, encryption, connected, connect_deadline })
+    }
+
+    /// Starts to connect to the host's next socket address, if none was reached so far. Returns
+    /// whether there is one.
+    pub fn try_next(&mut self, registry: &Registry, token: Token, deadline: Instant) -> bool {
+        let Ok(stream) = dial(&mut self.untried, registry, token) else { return false };
+        (self.stream, self.connect_deadline) = (stream, deadline);
+        true
     }
 
     /// Whether the server can have seen anything of what the channel took.
@@ -118,6 +130,7 @@ impl Link {
             Err(error) if error.kind() == io::ErrorKind::NotConnected => return Ok(false),
             Err(error) => return Err(error),
         }
+        self.untried = std::vec::IntoIter::default();
         match &mut self.encryption {
             Some(encryption) => encryption.shake_hands(&mut self.stream),
             None => Ok(true),
@@ -162,6 +175,17 @@ impl Link {
             }
         }
     }
+}
+
+/// Starts to connect to the next socket address that the system does not refuse at once.
+fn dial(
+    untried: &mut impl Iterator<Item = SocketAddr>,
+    registry: &Registry,
+    token: Token,
+) -> io::Result<TcpStream> {
+    let mut stream = first_reached(untried, TcpStream::connect)?;
+    registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)?;
+    Ok(stream)
 }
 
 impl From<ChannelError> for ReceiveError {

@@ -12,7 +12,7 @@ use proto::resp::reply::{Scanned, Scanner};
 use rustls::StreamOwned;
 
 use crate::access::Access;
-use crate::address::Address;
+use crate::address::{Address, first_reached};
 use crate::channel::ANSWER_BYTES_MAX;
 use crate::cluster_map::{ClusterMap, MapError};
 use crate::error::{Class, Error};
@@ -115,7 +115,8 @@ struct Replies {
 impl Replies {
     fn open(address: &Address, access: &Access, deadline: Instant) -> io::Result<Replies> {
         let session = access.session(address)?;
-        let stream = TcpStream::connect_timeout(&address.resolve()?, left(deadline)?)?;
+        let connect = |socket| TcpStream::connect_timeout(&socket, left(deadline)?);
+        let stream = first_reached(address.resolve_all()?.into_iter(), connect)?;
         stream.set_nodelay(true)?;
         let stream = Timed { stream, deadline };
         let stream: Box<dyn Stream> = match session {
