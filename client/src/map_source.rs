@@ -19,8 +19,9 @@ use crate::error::{Class, Error};
 use crate::picker::ReadFrom;
 use crate::wire::{CLUSTER_SLOTS, Decoded, Protocol};
 
-/// How long one server may take to give its map before the next one is asked.
-const TRY_MAX: Duration = Duration::from_millis(500);
+/// How long a server may be silent before the next one is asked. It holds for each step and not
+/// for their sum: TLS needs several trips, which are long to a distant server.
+const SILENCE_MAX: Duration = Duration::from_millis(500);
 
 /// Asks the servers in turn, from the one after `turn` on, until one gives a map that covers at
 /// least one slot, or the deadline passes. `turn` ends at the server that answered. Servers list
@@ -38,15 +39,25 @@ pub fn fetch_map(
     read_from: ReadFrom,
     deadline: Instant,
 ) -> Result<ClusterMap, Error> {
+    fetch_map_with(servers, turn, access, read_from, Patience { deadline, clock: Instant::now })
+}
+
+fn fetch_map_with(
+    servers: &[Address],
+    turn: &mut usize,
+    access: &Access,
+    read_from: ReadFrom,
+    patience: Patience,
+) -> Result<ClusterMap, Error> {
     let mut last = Error::Invalid("no server to ask for the cluster map".into());
     for _ in 0..servers.len() {
-        *turn = (*turn + 1) % servers.len();
-        let Some(address) = servers.get(*turn) else { continue };
-        let now = Instant::now();
-        if now >= deadline {
+        // Before the turn goes on, or the next fetch would pass over a server that was not asked.
+        if patience.left().is_err() {
             break;
         }
-        match fetch_map_from(address, access, read_from, deadline.min(now + TRY_MAX)) {
+        *turn = (*turn + 1) % servers.len();
+        let Some(address) = servers.get(*turn) else { continue };
+        match fetch_map_from(address, access, read_from, patience) {
             Ok(map) if map.servers().is_empty() => {
                 let text = format!("{address} knows no server of any slot");
                 last = Error::Refused { class: Class::NotDone, text };
@@ -63,10 +74,10 @@ fn fetch_map_from(
     address: &Address,
     access: &Access,
     read_from: ReadFrom,
-    deadline: Instant,
+    patience: Patience,
 ) -> Result<ClusterMap, Error> {
     let requests: Vec<&[u8]> = read_from.greeting().into_iter().chain([CLUSTER_SLOTS]).collect();
-    let reply = converse(address, access, &requests, deadline)?;
+    let reply = converse(address, access, &requests, patience)?;
     ClusterMap::from_slots_reply(&reply, address).map_err(|error| match error {
         MapError::Refused(text) if text.starts_with("NOAUTH") => {
             Error::NotAdmitted { address: address.clone(), text }
@@ -81,11 +92,11 @@ fn converse(
     address: &Address,
     access: &Access,
     requests: &[&[u8]],
-    deadline: Instant,
+    patience: Patience,
 ) -> Result<Vec<u8>, Error> {
     let unreachable = |source| Error::Connect { address: address.clone(), source };
     let greeting = access.greeting(Protocol::Resp);
-    let mut replies = Replies::open(address, access, deadline).map_err(unreachable)?;
+    let mut replies = Replies::open(address, access, patience).map_err(unreachable)?;
     let whole = [greeting.as_deref().unwrap_or_default(), &requests.concat()].concat();
     replies.stream.write_all(&whole).map_err(unreachable)?;
     if greeting.is_some()
@@ -113,12 +124,12 @@ struct Replies {
 }
 
 impl Replies {
-    fn open(address: &Address, access: &Access, deadline: Instant) -> io::Result<Replies> {
+    fn open(address: &Address, access: &Access, patience: Patience) -> io::Result<Replies> {
         let session = access.session(address)?;
-        let connect = |socket| TcpStream::connect_timeout(&socket, left(deadline)?);
+        let connect = |socket| TcpStream::connect_timeout(&socket, patience.left()?);
         let stream = first_reached(address.resolve_all()?.into_iter(), connect)?;
         stream.set_nodelay(true)?;
-        let stream = Timed { stream, deadline };
+        let stream = Timed { stream, patience };
         let stream: Box<dyn Stream> = match session {
             Some(session) => Box::new(StreamOwned::new(session, stream)),
             None => Box::new(stream),
@@ -158,19 +169,19 @@ impl Replies {
 /// A socket each of whose calls ends by the deadline, however many a handshake makes.
 struct Timed {
     stream: TcpStream,
-    deadline: Instant,
+    patience: Patience,
 }
 
 impl Read for Timed {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.stream.set_read_timeout(Some(left(self.deadline)?))?;
+        self.stream.set_read_timeout(Some(self.patience.left()?))?;
         self.stream.read(buffer).map_err(timed_out)
     }
 }
 
 impl Write for Timed {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.stream.set_write_timeout(Some(left(self.deadline)?))?;
+        self.stream.set_write_timeout(Some(self.patience.left()?))?;
         self.stream.write(bytes).map_err(timed_out)
     }
 
@@ -179,13 +190,48 @@ impl Write for Timed {
     }
 }
 
-/// The time until the deadline.
-fn left(deadline: Instant) -> io::Result<Duration> {
-    let left = deadline.saturating_duration_since(Instant::now());
-    if left.is_zero() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(left) }
+/// How long a fetch waits.
+#[derive(Clone, Copy)]
+struct Patience {
+    deadline: Instant,
+    /// The system's clock, except in tests, where a long way must take no time.
+    clock: fn() -> Instant,
+}
+
+impl Patience {
+    /// The time that the next step may take.
+    fn left(self) -> io::Result<Duration> {
+        let left = self.deadline.saturating_duration_since((self.clock)()).min(SILENCE_MAX);
+        if left.is_zero() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(left) }
+    }
 }
 
 /// What a passed timeout is called differs between systems.
 fn timed_out(error: io::Error) -> io::Error {
     if error.kind() == io::ErrorKind::WouldBlock { io::ErrorKind::TimedOut.into() } else { error }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use super::*;
+
+    #[test]
+    fn a_distant_server_gives_its_map_however_long_the_steps_take_together() {
+        static STEPS: AtomicU32 = AtomicU32::new(0);
+        let clock = || Instant::now() + SILENCE_MAX / 2 * STEPS.fetch_add(1, Ordering::Relaxed);
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let servers = [listener.local_addr().expect("an address").into()];
+        std::thread::spawn(move || {
+            let (mut stream, _) = listener.accept().expect("a connection");
+            stream.read_exact(&mut [0; CLUSTER_SLOTS.len()]).expect("a request");
+            let reply = b"*1\r\n*3\r\n:0\r\n:16383\r\n*2\r\n$1\r\na\r\n:1\r\n";
+            stream.write_all(reply).expect("sent");
+        });
+        let patience = Patience { deadline: Instant::now() + Duration::from_secs(60), clock };
+        let map = fetch_map_with(&servers, &mut 0, &Access::default(), ReadFrom::Leader, patience);
+        assert_eq!(map.expect("a map").slots_uncovered(), 0);
+    }
 }

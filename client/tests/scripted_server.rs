@@ -567,3 +567,12 @@ fn a_lack_of_room_after_other_answers_says_nothing_about_later_writes() {
     let classes = outcomes.iter().map(|outcome| outcome.as_ref().err().map(Error::class));
     assert_eq!(Vec::from_iter(classes), [None, Some(Class::NotDone), Some(Class::Unknown)]);
 }
+
+#[test]
+fn a_fetch_that_runs_out_of_time_passes_over_no_server() {
+    let servers = [reserved().1, reserved().1];
+    let (mut turn, access) = (0, Access::default());
+    let map = client::fetch_map(&servers, &mut turn, &access, ReadFrom::Leader, Instant::now());
+    assert!(map.is_err());
+    assert_eq!(turn, 0);
+}
