@@ -21,7 +21,7 @@ use proto::slot::slot_of;
 
 use crate::access::Access;
 use crate::address::Address;
-use crate::channel::{Channel, ChannelError};
+use crate::channel::{Channel, ChannelError, Ticket};
 use crate::cluster_map::ClusterMap;
 use crate::command::{Command, Reply, SetOptions, Value};
 use crate::error::{Class, Error};
@@ -34,6 +34,9 @@ use crate::wire::{ASKING, Answer, Protocol, Redirect, RedirectScope};
 const REDIRECTS_MAX: u32 = 5;
 /// Shortest time between two fetches of the map.
 const MAP_INTERVAL: Duration = Duration::from_millis(100);
+/// Fetches in a row that begin at the same server. It is likelier to answer than any other, but
+/// one that is cut off from its cluster would give an old map for ever.
+const MAP_REPEATS_MAX: u32 = 4;
 /// Wait before the first repetition; it doubles with each, up to `BACKOFF_MAX`.
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
 /// Longest wait before a repetition.
@@ -101,6 +104,10 @@ pub struct Client {
     map: ClusterMap,
     map_wanted: bool,
     map_fetched_at: Option<Instant>,
+    /// Who was last asked for the map.
+    map_source: Option<Address>,
+    /// How many more fetches begin there; then they begin at the server after it.
+    map_repeats: u32,
     seed_turn: usize,
     picker: Picker,
     /// The system's resolver, except in tests, which cannot teach it names.
@@ -167,17 +174,19 @@ impl Client {
             map: ClusterMap::default(),
             map_wanted: false,
             map_fetched_at: None,
-            seed_turn: options.seeds.len() - 1,
+            map_source: None,
+            map_repeats: MAP_REPEATS_MAX,
+            seed_turn: 0,
             picker: Picker::new(options.read_from),
             look_up: Address::resolve_all,
             options,
         };
         if routed {
             let Options { seeds, access, read_from, .. } = &client.options;
-            client.map = fetch_map(seeds, &mut client.seed_turn, access, *read_from, deadline)?;
+            let mut turn = seeds.len() - 1;
+            client.map = fetch_map(seeds, &mut turn, access, *read_from, deadline)?;
+            client.map_source = seeds.get(turn).cloned();
             client.map_fetched_at = Some(Instant::now());
-        } else {
-            client.seed_turn = 0;
         }
         Ok(client)
     }
@@ -291,7 +300,7 @@ impl Client {
             // That may have taken all the time there was, and nothing is sent after it.
             let now = Instant::now();
             if now >= batch.deadline {
-                self.give_up(&mut batch);
+                self.give_up(&mut batch, now);
                 break;
             }
             batch.wake(now);
@@ -317,10 +326,20 @@ impl Client {
             return;
         }
         let mut servers = self.map.servers().to_vec();
-        servers.extend(self.options.seeds.iter().cloned());
-        let Options { access, read_from, .. } = &self.options;
-        let turn = &mut self.seed_turn;
-        if let Ok(map) = fetch_map(&servers, turn, access, *read_from, batch.deadline) {
+        let Options { seeds, access, read_from, .. } = &self.options;
+        servers.extend(seeds.iter().filter(|seed| !self.map.servers().contains(seed)).cloned());
+        let source = servers.iter().position(|server| Some(server) == self.map_source.as_ref());
+        // A fetch begins after its turn.
+        let repeats = self.map_repeats > 0;
+        let mut turn = source.unwrap_or(0) + servers.len() - usize::from(repeats);
+        let fetched = fetch_map(&servers, &mut turn, access, *read_from, batch.deadline);
+        self.map_source = servers.get(turn).cloned();
+        self.map_repeats = match fetched {
+            Ok(_) if source == Some(turn) => self.map_repeats.saturating_sub(1),
+            Ok(_) => MAP_REPEATS_MAX,
+            Err(_) => 0,
+        };
+        if let Ok(map) = fetched {
             self.map = map;
             self.map_wanted = false;
         }
@@ -422,6 +441,17 @@ impl Client {
         Ok(token)
     }
 
+    /// Forgets a link that has failed. Its server is not the first to ask for the map then.
+    fn remove_link(&mut self, token: Token) -> Option<Link> {
+        let link = self.links.remove(&token)?;
+        self.link_of.remove(&link.address);
+        if self.map_source.as_ref() == Some(&link.address) {
+            self.map_repeats = 0;
+        }
+        self.server_failed();
+        Some(link)
+    }
+
     fn server_failed(&mut self) {
         self.map_wanted = true;
         if self.options.routing == Routing::Direct {
@@ -449,12 +479,20 @@ impl Client {
         let Some(link) = self.links.get_mut(&token) else { return };
         let mut verdicts = Vec::new();
         let address = link.address.clone();
-        let state = link.drive(now, |ticket, answer| {
+        let take = |ticket: Ticket, answer: Answer<'_>| {
             let index = ticket as usize;
             if let Some(job) = batch.jobs.get(index) {
                 verdicts.push((index, verdict(job, answer, &address)));
             }
-        });
+        };
+        // After the deadline nothing is sent: it would only turn *not done* into *unknown*.
+        let state = if now < batch.deadline {
+            link.drive(now, take)
+        } else if link.is_heard() {
+            link.listen(take)
+        } else {
+            return;
+        };
         for (index, verdict) in verdicts {
             match verdict {
                 Verdict::Finished(outcome) => batch.finish(index, outcome),
@@ -483,9 +521,7 @@ impl Client {
         if self.links.get_mut(&token).is_some_and(|link| link.try_next(registry, token, deadline)) {
             return;
         }
-        let Some(mut link) = self.links.remove(&token) else { return };
-        self.link_of.remove(&link.address);
-        self.server_failed();
+        let Some(mut link) = self.remove_link(token) else { return };
         let seen = link.is_heard() && !matches!(state, LinkState::NeverMade(_));
         let address = link.address.clone();
         let carried = link.channel.abandon().map(|ticket| (ticket as usize, seen));
@@ -524,9 +560,7 @@ impl Client {
         let tokens: Vec<Token> =
             self.links.iter().filter(|(_, link)| owing(link)).map(|(token, _)| *token).collect();
         for token in tokens {
-            let Some(mut link) = self.links.remove(&token) else { continue };
-            self.link_of.remove(&link.address);
-            self.server_failed();
+            let Some(mut link) = self.remove_link(token) else { continue };
             let seen = link.is_heard();
             for ticket in link.channel.abandon() {
                 let index = ticket as usize;
@@ -539,11 +573,15 @@ impl Client {
     }
 
     /// The deadline has passed.
-    fn give_up(&mut self, batch: &mut Batch<'_>) {
+    fn give_up(&mut self, batch: &mut Batch<'_>, now: Instant) {
+        let seed_turn = self.seed_turn;
+        // Answers may have come while the map was fetched.
+        for token in Vec::from_iter(self.links.keys().copied()) {
+            self.drive(token, batch, now);
+        }
         let is_refusal = |job: &Job<'_>| {
             job.outcome.is_none() && matches!(job.latest, Some(Error::Refused { .. }))
         };
-        let seed_turn = self.seed_turn;
         self.abandon_links(batch);
         // A server that has refused for so long is no better than one that is silent.
         if seed_turn == self.seed_turn && batch.jobs.iter().any(is_refusal) {
@@ -729,5 +767,22 @@ mod tests {
         let mut batch = Batch::new(&[GET; 100], now);
         client.dispatch(&mut batch, now);
         assert_eq!((LOOKUPS.load(Ordering::Relaxed), batch.later.len()), (1, 100));
+    }
+
+    #[test]
+    fn nothing_is_sent_after_the_deadline() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let mut client = direct(listener.local_addr().expect("an address").port());
+        client.look_up = |address| Ok(vec![([127, 0, 0, 1], address.port).into()]);
+        let now = Instant::now();
+        let mut batch = Batch::new(&[Command::Delete { key: b"k" }], now);
+        client.route(&mut batch, now);
+        let (mut stream, _) = listener.accept().expect("a connection");
+        for (token, link) in &mut client.links {
+            batch.fill(*token, &mut link.channel);
+        }
+        client.give_up(&mut batch, now);
+        assert_eq!(stream.read(&mut [0; 64]).expect("an end"), 0);
+        assert!(matches!(&batch.outcomes()[..], [Err(error)] if error.class() == Class::NotDone));
     }
 }

@@ -111,8 +111,16 @@ impl Link {
             return sent;
         }
         // A peer that refuses more may have answered before: what it said comes first.
+        match self.listen(take) {
+            LinkState::Alive => sent,
+            ended => ended,
+        }
+    }
+
+    /// Receives what has come to a link that is connected, and sends no request.
+    pub fn listen(&mut self, take: impl FnMut(Ticket, Answer<'_>)) -> LinkState {
         match self.receive(take) {
-            Ok(Received::Open) => sent,
+            Ok(Received::Open) => LinkState::Alive,
             Ok(Received::Closed) | Err(ReceiveError::Socket) => LinkState::Lost,
             Err(ReceiveError::Channel(ChannelError::NoRoom(text))) => {
                 LinkState::NeverMade(io::Error::new(io::ErrorKind::ConnectionRefused, text))

@@ -7,7 +7,7 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Barrier, Mutex};
 use std::time::{Duration, Instant};
 
 use client::{
@@ -575,4 +575,63 @@ fn a_fetch_that_runs_out_of_time_passes_over_no_server() {
     let map = client::fetch_map(&servers, &mut turn, &access, ReadFrom::Leader, Instant::now());
     assert!(map.is_err());
     assert_eq!(turn, 0);
+}
+
+#[test]
+fn a_write_that_is_answered_while_the_map_is_fetched_is_done() {
+    // Together they are silent for longer than the deadline.
+    let (_frozen, replicas): (Vec<_>, Vec<_>) = (0..8).map(|_| reserved()).unzip();
+    let (listener, leader) = reserved();
+    let servers = [vec![leader.clone()], replicas].concat();
+    let (fetches, fetching) = (AtomicUsize::new(0), Barrier::new(2));
+    let script = move |arguments: &[String]| match arguments[0].as_str() {
+        "CLUSTER" if fetches.fetch_add(1, Ordering::Relaxed) == 0 => {
+            slots(&Vec::from_iter(&servers))
+        }
+        "CLUSTER" => {
+            fetching.wait();
+            Act::Ignore
+        }
+        "SET" => {
+            fetching.wait();
+            ok()
+        }
+        _ => Act::Say("-TRYAGAIN electing\r\n".into()),
+    };
+    serve_on(listener, Arc::new(script));
+    let mut client = Client::connect(Options::new(vec![leader])).expect("a client");
+    let outcomes = client.pipeline(&[Command::Get { key: b"other" }, set(b"k")]);
+    assert!(matches!(outcomes[..], [Err(_), Ok(_)]), "{outcomes:?}");
+}
+
+#[test]
+fn the_server_that_gave_the_last_map_is_asked_first() {
+    let asked = Arc::new(AtomicUsize::new(0));
+    let asked_by = Arc::clone(&asked);
+    let replica = serve(move |_| {
+        asked_by.fetch_add(1, Ordering::Relaxed);
+        Act::Close
+    });
+    let (listener, leader) = reserved();
+    let (own, fetches) = (leader.clone(), AtomicUsize::new(0));
+    let script = move |arguments: &[String]| match arguments[0].as_str() {
+        "CLUSTER" => {
+            fetches.fetch_add(1, Ordering::Relaxed);
+            slots(&[&own, &replica])
+        }
+        _ if fetches.load(Ordering::Relaxed) < 2 => Act::Say("-TRYAGAIN electing\r\n".into()),
+        _ => ok(),
+    };
+    serve_on(listener, Arc::new(script));
+    let mut client = Client::connect(Options::new(vec![leader])).expect("a client");
+    client.set(b"k", b"v").expect("done after another fetch");
+    assert_eq!(asked.load(Ordering::Relaxed), 0);
+}
+
+#[test]
+fn a_server_that_keeps_giving_an_old_map_is_not_the_only_one_asked() {
+    let successor = lead(vec![], |_| ok());
+    let cut_off = lead(vec![successor], |_| Act::Say("-CLUSTERDOWN no quorum\r\n".into()));
+    let options = Options { deadline: Duration::from_secs(10), ..Options::new(vec![cut_off]) };
+    Client::connect(options).expect("a client").set(b"k", b"v").expect("done by the successor");
 }
