@@ -262,6 +262,11 @@ impl Channel {
         Ok(())
     }
 
+    /// The requests that wait for their answers.
+    pub(crate) fn awaited(&self) -> impl Iterator<Item = Ticket> + '_ {
+        self.in_flight.iter().flatten().copied()
+    }
+
     /// The requests without an answer, oldest first. The connection is over.
     pub fn abandon(&mut self) -> impl Iterator<Item = Ticket> + '_ {
         self.in_flight.drain(..).flatten()

@@ -8,6 +8,9 @@
 //! Tried again, until the deadline: reads, whatever happened to them, and other commands whose
 //! outcome is known to be *not done* (the server said so, or never saw them). A write that was
 //! sent and not answered ends as *unknown*; only its caller knows whether twice is harmless.
+//! A connection that owes only reads is taken for lost when no byte has come for a third of the
+//! deadline, half a second at least, and another server is known.
+//!
 //! Commands of one batch for the same slot run in their order unless one is tried again.
 //! For that they share a connection: a slot that the batch writes is read from its leader.
 
@@ -37,6 +40,8 @@ const MAP_INTERVAL: Duration = Duration::from_millis(100);
 /// Fetches in a row that begin at the same server. It is likelier to answer than any other, but
 /// one that is cut off from its cluster would give an old map for ever.
 const MAP_REPEATS_MAX: u32 = 4;
+/// Shortest silence after which reads are tried elsewhere, however short the deadline is.
+const SILENCE_MIN: Duration = Duration::from_millis(500);
 /// Wait before the first repetition; it doubles with each, up to `BACKOFF_MAX`.
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
 /// Longest wait before a repetition.
@@ -352,9 +357,20 @@ impl Client {
             return Instant::now();
         }
         let connecting = self.links.values().filter_map(Link::connect_deadline);
+        let silent = self.links.values().filter_map(|link| self.silence_deadline(link));
         let later = batch.later.peek().map(|Reverse((at, _))| *at);
         let map = self.map_fetched_at.filter(|_| self.map_wanted).map(|at| at + MAP_INTERVAL);
-        connecting.chain(later).chain(map).fold(batch.deadline, Instant::min)
+        connecting.chain(silent).chain(later).chain(map).fold(batch.deadline, Instant::min)
+    }
+
+    /// When a link has been silent for too long. The only server there is gets all the time.
+    fn silence_deadline(&self, link: &Link) -> Option<Instant> {
+        let servers = match self.options.routing {
+            Routing::Cluster => self.map.servers(),
+            Routing::Direct => &self.options.seeds,
+        };
+        let since = link.silent_since().filter(|_| servers.len() > 1)?;
+        Some(since + SILENCE_MIN.max(self.options.deadline / 3))
     }
 
     /// Gives every command that can be sent to its link, and sends.
@@ -363,6 +379,9 @@ impl Client {
         let tokens: Vec<Token> = self.links.keys().copied().collect();
         for token in tokens {
             let Some(link) = self.links.get_mut(&token) else { continue };
+            if link.channel.is_idle() {
+                link.wait_anew(Instant::now());
+            }
             batch.fill(token, &mut link.channel);
             match link.send(now) {
                 LinkState::Alive => {}
@@ -413,7 +432,14 @@ impl Client {
                 if written.contains(&slot) {
                     return Picker::leader(&self.map, slot).cloned();
                 }
-                self.picker.pick(&self.map, job.command).cloned()
+                let picked = self.picker.pick(&self.map, job.command)?;
+                match &job.latest {
+                    // The round robin must not lead a read back to the replica that it has left.
+                    Some(Error::ConnectionLost { address, .. }) if address == picked => {
+                        self.picker.pick(&self.map, job.command).cloned()
+                    }
+                    _ => Some(picked.clone()),
+                }
             }
             Routing::Direct => {
                 let turn = self.seed_turn % self.options.seeds.len();
@@ -472,7 +498,25 @@ impl Client {
         for token in tokens {
             self.drive(token, batch, now);
         }
+        self.leave_silent(batch, now);
         Ok(())
+    }
+
+    /// Closes the links that have been silent for too long, unless a write would become unknown.
+    fn leave_silent(&mut self, batch: &mut Batch<'_>, now: Instant) {
+        let overdue = |link: &Link| self.silence_deadline(link).is_some_and(|at| now >= at);
+        let tokens: Vec<Token> =
+            self.links.iter().filter(|(_, link)| overdue(link)).map(|(token, _)| *token).collect();
+        for token in tokens {
+            let Some(link) = self.links.get_mut(&token) else { continue };
+            let is_read =
+                |ticket| batch.jobs.get(ticket as usize).is_some_and(|job| job.command.is_read());
+            if link.is_heard() && !link.channel.awaited().all(is_read) {
+                link.wait_anew(now);
+            } else {
+                self.close(token, &LinkState::Lost, batch, now);
+            }
+        }
     }
 
     fn drive(&mut self, token: Token, batch: &mut Batch<'_>, now: Instant) {
@@ -489,7 +533,7 @@ impl Client {
         let state = if now < batch.deadline {
             link.drive(now, take)
         } else if link.is_heard() {
-            link.listen(take)
+            link.listen(now, take)
         } else {
             return;
         };
@@ -784,5 +828,27 @@ mod tests {
         client.give_up(&mut batch, now);
         assert_eq!(stream.read(&mut [0; 64]).expect("an end"), 0);
         assert!(matches!(&batch.outcomes()[..], [Err(error)] if error.class() == Class::NotDone));
+    }
+
+    #[test]
+    fn a_part_of_a_long_value_is_no_silence() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let mut client = direct(listener.local_addr().expect("an address").port());
+        client.options.seeds.push(Address { host: "other".into(), port: 1 });
+        client.look_up = |address| Ok(vec![([127, 0, 0, 1], address.port).into()]);
+        let (start, hour) = (Instant::now(), Duration::from_secs(3600));
+        let mut batch = Batch::new(&[GET], start + 3 * hour);
+        client.route(&mut batch, start);
+        let (mut stream, _) = listener.accept().expect("a connection");
+        client.dispatch(&mut batch, start);
+        stream.write_all(b"$1000\r\npart").expect("sent");
+        while !client.events.iter().any(|event| event.is_readable()) {
+            client.poll.poll(&mut client.events, None).expect("an event");
+        }
+        client.drive(Token(0), &mut batch, start + hour);
+        client.leave_silent(&mut batch, start + hour);
+        assert_eq!(client.links.len(), 1);
+        client.leave_silent(&mut batch, start + 2 * hour);
+        assert!(client.links.is_empty());
     }
 }

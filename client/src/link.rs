@@ -26,6 +26,8 @@ pub(crate) struct Link {
     encryption: Option<Encryption>,
     connected: bool,
     connect_deadline: Instant,
+    /// When the last byte came, or the server began to owe one, whichever is later.
+    silent_since: Instant,
 }
 
 /// How a link stands after it was driven.
@@ -66,7 +68,16 @@ impl Link {
         let mut untried = sockets.into_iter();
         let stream = dial(&mut untried, registry, token)?;
         let (address, connected) = (address.clone(), false);
-        Ok(Link { address, channel, stream, untried, encryption, connected, connect_deadline })
+        Ok(Link {
+            address,
+            channel,
+            stream,
+            untried,
+            encryption,
+            connected,
+            connect_deadline,
+            silent_since: Instant::now(),
+        })
     }
 
     /// Starts to connect to the host's next socket address, if none was reached so far. Returns
@@ -87,11 +98,21 @@ impl Link {
         (!self.connected).then_some(self.connect_deadline)
     }
 
+    /// Since when a server that owes answers has sent no byte.
+    pub fn silent_since(&self) -> Option<Instant> {
+        (self.connected && !self.channel.is_idle()).then_some(self.silent_since)
+    }
+
+    /// Silence counts from now on.
+    pub fn wait_anew(&mut self, now: Instant) {
+        self.silent_since = now;
+    }
+
     /// Connects and sends as far as that goes without waiting.
     pub fn send(&mut self, now: Instant) -> LinkState {
         if !self.connected {
             match self.finish_connecting() {
-                Ok(true) => self.connected = true,
+                Ok(true) => (self.connected, self.silent_since) = (true, now),
                 Ok(false) if now < self.connect_deadline => return LinkState::Alive,
                 Ok(false) => return LinkState::NeverMade(io::ErrorKind::TimedOut.into()),
                 Err(error) => return LinkState::NeverMade(error),
@@ -110,16 +131,20 @@ impl Link {
         if !self.connected || matches!(sent, LinkState::NeverMade(_)) {
             return sent;
         }
+        // Bytes count although they make no answer yet, nor even a record that can be decrypted.
+        if self.encryption.is_some() && self.stream.peek(&mut [0]).is_ok() {
+            self.silent_since = now;
+        }
         // A peer that refuses more may have answered before: what it said comes first.
-        match self.listen(take) {
+        match self.listen(now, take) {
             LinkState::Alive => sent,
             ended => ended,
         }
     }
 
     /// Receives what has come to a link that is connected, and sends no request.
-    pub fn listen(&mut self, take: impl FnMut(Ticket, Answer<'_>)) -> LinkState {
-        match self.receive(take) {
+    pub fn listen(&mut self, now: Instant, take: impl FnMut(Ticket, Answer<'_>)) -> LinkState {
+        match self.receive(now, take) {
             Ok(Received::Open) => LinkState::Alive,
             Ok(Received::Closed) | Err(ReceiveError::Socket) => LinkState::Lost,
             Err(ReceiveError::Channel(ChannelError::NoRoom(text))) => {
@@ -163,6 +188,7 @@ impl Link {
 
     fn receive(
         &mut self,
+        now: Instant,
         mut take: impl FnMut(Ticket, Answer<'_>),
     ) -> Result<Received, ReceiveError> {
         let mut chunk = [0; 64 << 10];
@@ -173,6 +199,7 @@ impl Link {
             };
             match outcome.map_err(|_| ReceiveError::Socket)? {
                 Transfer::Bytes(received) => {
+                    self.silent_since = now;
                     self.channel.receive(chunk.get(..received).unwrap_or_default());
                     while let Some((ticket, answer)) = self.channel.next_answer()? {
                         take(ticket, answer);

@@ -635,3 +635,22 @@ fn a_server_that_keeps_giving_an_old_map_is_not_the_only_one_asked() {
     let options = Options { deadline: Duration::from_secs(10), ..Options::new(vec![cut_off]) };
     Client::connect(options).expect("a client").set(b"k", b"v").expect("done by the successor");
 }
+
+#[test]
+fn reads_leave_a_silent_server_for_another() {
+    let (_listener, frozen) = reserved();
+    let leader = lead(vec![frozen.clone()], |_| bulk("v"));
+    let gets = [Command::Get { key: b"k" }; 32];
+    assert_eq!(found(direct(vec![frozen, leader.clone()]).pipeline(&gets)), ["v"; 32]);
+    let options = Options { read_from: ReadFrom::Replica, ..Options::new(vec![leader]) };
+    assert_eq!(found(Client::connect(options).expect("a client").pipeline(&gets)), ["v"; 32]);
+}
+
+#[test]
+fn a_write_waits_for_a_silent_server_until_the_deadline() {
+    let (_listener, frozen) = reserved();
+    let mut client = direct(vec![frozen, serve(|_| bulk("v"))]);
+    let outcomes = client.pipeline(&[Command::Get { key: b"k" }, set(b"k")]);
+    let is_unknown = matches!(outcomes[1], Err(Error::DeadlinePassed { class: Class::Unknown }));
+    assert!(outcomes[0].is_err() && is_unknown, "{outcomes:?}");
+}
