@@ -5,7 +5,7 @@
 //! not change the division. A shard was *unavailable* from the time a request for it was due that
 //! nobody served, to its next success, if that took at least [`UNAVAILABLE_NS_MIN`] and no request
 //! for it succeeded in between. So a window needs somebody who waited: a shard that nobody asked
-//! for is not down.
+//! for is not down. Nobody asks behind the load, so a window that no success ends ends with it.
 //!
 //! Each thread keeps its own gaps between successes; a shard was unavailable where the gaps of all
 //! threads that asked for it overlap. What is kept per shard is bounded.
@@ -64,7 +64,7 @@ struct Gap {
     served_ns: u64,
     /// When somebody is known to have begun to wait.
     since_ns: u64,
-    /// The success after it, or the end of the run.
+    /// The success after it, or the end of the load.
     again_ns: u64,
     /// Whether there was one.
     recovered: bool,
@@ -96,6 +96,8 @@ struct Shard {
 pub(crate) struct Shards {
     division: Division,
     shards: Vec<Shard>,
+    /// When the latest request was due that has failed.
+    last_failed_ns: u64,
 }
 
 impl Shards {
@@ -112,7 +114,7 @@ impl Shards {
             rows: Vec::new(),
         };
         let shards = vec![shard; division.ranges.len()];
-        Shards { division, shards }
+        Shards { division, shards, last_failed_ns: 0 }
     }
 
     fn shard(&mut self, slot: u16) -> Option<&mut Shard> {
@@ -147,6 +149,7 @@ impl Shards {
 
     /// A request failed.
     pub fn failed(&mut self, slot: u16, intended_ns: u64) {
+        self.last_failed_ns = self.last_failed_ns.max(intended_ns);
         let Some(shard) = self.shard(slot) else { return };
         shard.failed += 1;
         // That it times out is known long after the gap in which it was due.
@@ -175,12 +178,18 @@ impl Shards {
         }
     }
 
-    /// The run is over.
-    pub fn end(&mut self, now_ns: u64) {
+    /// When the latest request was due, whatever its shard and its fate.
+    pub fn last_due_ns(&self) -> u64 {
+        self.shards.iter().map(|shard| shard.last_due_ns).fold(self.last_failed_ns, u64::max)
+    }
+
+    /// The run is over. Its load has ended at `load_end_ns`.
+    pub fn end(&mut self, load_end_ns: u64) {
         for shard in &mut self.shards {
             // Without a gap this thread would be taken to have been served to the end.
-            let (served_ns, since_ns) = (shard.last_done_ns, shard.owed_since_ns.unwrap_or(now_ns));
-            shard.note(Gap { served_ns, since_ns, again_ns: now_ns, recovered: false });
+            let served_ns = shard.last_done_ns;
+            let since_ns = shard.owed_since_ns.unwrap_or(load_end_ns);
+            shard.note(Gap { served_ns, since_ns, again_ns: load_end_ns, recovered: false });
         }
     }
 }
@@ -215,7 +224,7 @@ fn histogram() -> Histogram<u64> {
 pub struct Window {
     /// When the first request was due that nobody served, in seconds from the start of the load.
     pub start_s: f64,
-    /// When a request succeeded again, or the run ended.
+    /// When a request succeeded again, or the load ended.
     pub end_s: f64,
     /// Whether one did.
     pub recovered: bool,

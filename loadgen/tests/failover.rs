@@ -2,8 +2,10 @@
 
 mod servers;
 
+use std::net::TcpListener;
 use std::process::{Command, Stdio};
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use loadgen::{Action, Arrivals, Mode, Options, Pacing, Plan, Second, Shape, run};
@@ -138,4 +140,47 @@ fn requests_for_a_shard_that_stays_down_time_out() {
     let report = run(options, &mut |_| cluster.servers[1].kill()).expect("a report");
     let errors = &report.errors;
     assert!(errors.not_done - errors.unsent > errors.unsent, "{errors:?}");
+}
+
+/// A server of all slots that leaves the request with this number, and all later ones, unanswered.
+fn falls_silent_at(number: u64) -> Server {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let port = listener.local_addr().expect("an address").port();
+    let map = format!("*1\r\n*3\r\n:0\r\n:16383\r\n*2\r\n$9\r\n127.0.0.1\r\n:{port}\r\n");
+    let (store, seen) = (Store::default(), AtomicU64::new(0));
+    let script = move |arguments: &[Vec<u8>]| {
+        if servers::is(arguments, "CLUSTER") {
+            return Act::Say(map.clone().into_bytes());
+        }
+        match seen.fetch_add(1, Ordering::Relaxed) + 1 < number {
+            true => Act::Say(store.reply(arguments)),
+            false => Act::Ignore,
+        }
+    };
+    Server::on(listener, Arc::new(script))
+}
+
+/// The last request fails in the drain, as a read does that has waited for a dead replica.
+#[test]
+fn a_shard_is_down_to_the_end_only_if_it_was_while_requests_were_due() {
+    for (duration, requests) in [(Some(Duration::from_millis(500)), None), (None, Some(50))] {
+        for (silent_at, is_down) in [(50, false), (1, true)] {
+            let server = falls_silent_at(silent_at);
+            let shape = Shape::Constant(100.0);
+            let report = measure(Options {
+                pacing: Pacing::Open { shape, arrivals: Arrivals::Constant },
+                duration,
+                requests,
+                connections: 1,
+                timeout: Duration::from_secs(1),
+                track_shards: true,
+                ..options(&server, Mode::RespCluster)
+            });
+            assert!(report.failed() > 0, "{requests:?}, silent at {silent_at}");
+            let windows = &report.shards[0].unavailable;
+            let last = windows.iter().find(|window| !window.recovered);
+            assert_eq!(last.is_some(), is_down, "{requests:?}: {windows:?}");
+            assert!(last.is_none_or(|window| window.end_s < 0.6), "{requests:?}: {windows:?}");
+        }
+    }
 }

@@ -659,13 +659,16 @@ impl<W: Wire> Worker<W> {
         }
         let open = self.connections.iter().filter(|c| c.state == State::Open).count();
         self.summary.connections = open as u32;
+        // An open loop that has used up its number or its trace has ended before its time.
+        let is_used_up = !matches!(self.options.pacing, Pacing::Closed) && !self.has_operations(0);
         self.settle_rest();
         let next = empty_interval(&self.lines);
         let last = self.sink.record.rotate(next, Phase::Drain, now_ns, self.times.measure_ns);
         self.hand_over(last);
         let mut shards = self.sink.shards.take();
         if let Some(shards) = &mut shards {
-            shards.end(now_ns);
+            let asked_ns = if is_used_up { shards.last_due_ns() } else { now_ns };
+            shards.end(asked_ns.min(self.times.end_ns));
         }
         let _ = self.lines.messages.send(Message::Finished(self.summary, shards));
     }
