@@ -8,7 +8,9 @@
 //! for is not down. Nobody asks behind the load, so a window that no success ends ends with it.
 //!
 //! Each thread keeps its own gaps between successes; a shard was unavailable where the gaps of all
-//! threads that asked for it overlap. What is kept per shard is bounded.
+//! threads overlap that had not ended yet. What is kept per shard is bounded.
+
+use std::cmp::Reverse;
 
 use client::ClusterMap;
 use hdrhistogram::Histogram;
@@ -64,7 +66,7 @@ struct Gap {
     served_ns: u64,
     /// When somebody is known to have begun to wait.
     since_ns: u64,
-    /// The success after it, or the end of the load.
+    /// The success after it. Without one `u64::MAX`, until the end of all loads is known.
     again_ns: u64,
     /// Whether there was one.
     recovered: bool,
@@ -98,6 +100,10 @@ pub(crate) struct Shards {
     shards: Vec<Shard>,
     /// When the latest request was due that has failed.
     last_failed_ns: u64,
+    /// When the thread ended,
+    ended_ns: u64,
+    /// and when its load did.
+    load_end_ns: u64,
 }
 
 impl Shards {
@@ -114,7 +120,7 @@ impl Shards {
             rows: Vec::new(),
         };
         let shards = vec![shard; division.ranges.len()];
-        Shards { division, shards, last_failed_ns: 0 }
+        Shards { division, shards, last_failed_ns: 0, ended_ns: u64::MAX, load_end_ns: 0 }
     }
 
     fn shard(&mut self, slot: u16) -> Option<&mut Shard> {
@@ -183,13 +189,14 @@ impl Shards {
         self.shards.iter().map(|shard| shard.last_due_ns).fold(self.last_failed_ns, u64::max)
     }
 
-    /// The run is over. Its load has ended at `load_end_ns`.
-    pub fn end(&mut self, load_end_ns: u64) {
+    /// The thread ends; others may go on. Its load has ended at `load_end_ns`.
+    pub fn end(&mut self, load_end_ns: u64, now_ns: u64) {
+        (self.load_end_ns, self.ended_ns) = (load_end_ns, now_ns);
         for shard in &mut self.shards {
             // Without a gap this thread would be taken to have been served to the end.
             let served_ns = shard.last_done_ns;
-            let since_ns = shard.owed_since_ns.unwrap_or(load_end_ns);
-            shard.note(Gap { served_ns, since_ns, again_ns: load_end_ns, recovered: false });
+            let since_ns = shard.owed_since_ns.unwrap_or(u64::MAX);
+            shard.note(Gap { served_ns, since_ns, again_ns: u64::MAX, recovered: false });
         }
     }
 }
@@ -264,7 +271,7 @@ pub(crate) fn summarize(threads: &[Shards], start_ns: u64) -> Vec<ShardSummary> 
             slots: *slots,
             latency: Latency::of(&latencies),
             failed: parts.iter().map(|part| part.failed).sum(),
-            unavailable: overlap(&parts)
+            unavailable: overlap(threads, number)
                 .into_iter()
                 .map(|gap| Window {
                     start_s: seconds(gap.since_ns),
@@ -278,20 +285,31 @@ pub(crate) fn summarize(threads: &[Shards], start_ns: u64) -> Vec<ShardSummary> 
     ranges.map(summary).collect()
 }
 
-/// The spans in which no thread had a success though one of them had waited long enough.
-fn overlap(parts: &[&Shard]) -> Vec<Gap> {
-    let asked = parts.iter().filter(|part| part.failed + part.latencies.len() > 0);
+/// The spans in which no thread had a success of a shard though one of them had waited long enough.
+fn overlap(threads: &[Shards], number: usize) -> Vec<Gap> {
+    // The one that ended last comes first, since only its gaps cover the whole run.
+    let mut threads: Vec<&Shards> = threads.iter().collect();
+    threads.sort_by_key(|thread| Reverse(thread.ended_ns));
     let mut common: Option<Vec<Gap>> = None;
-    for part in asked {
+    for thread in &threads {
+        let Some(part) = thread.shards.get(number) else { continue };
         common = Some(match common {
             None => part.gaps.clone(),
-            Some(gaps) => gaps
-                .iter()
-                .flat_map(|left| part.gaps.iter().filter_map(|right| meet(*left, *right)))
-                .collect(),
+            Some(gaps) => {
+                // A thread that has ended neither is served nor waits.
+                let (seen, later) =
+                    gaps.split_at(gaps.partition_point(|gap| gap.served_ns < thread.ended_ns));
+                seen.iter()
+                    .flat_map(|left| part.gaps.iter().filter_map(|right| meet(*left, *right)))
+                    .chain(later.iter().copied())
+                    .collect()
+            }
         });
     }
     let mut gaps = common.unwrap_or_default();
+    if let Some(last) = gaps.last_mut().filter(|gap| !gap.recovered) {
+        last.again_ns = threads.iter().map(|thread| thread.load_end_ns).max().unwrap_or(0);
+    }
     gaps.retain(Gap::is_unavailability);
     gaps
 }
@@ -376,7 +394,7 @@ mod tests {
         shards.done(SLOT, 400 * MS, 401 * MS);
         assert_eq!(windows(&[shards.clone()]), [(50, 401, true)]);
         shards.failed(SLOT, 500 * MS);
-        shards.end(900 * MS);
+        shards.end(900 * MS, 900 * MS);
         assert_eq!(windows(&[shards.clone()]), [(50, 401, true), (500, 900, false)]);
         let summaries = summarize(&[shards], 0);
         assert_eq!((summaries[0].failed, summaries[1].unavailable.len()), (3, 0));
@@ -386,7 +404,7 @@ mod tests {
     fn a_request_that_times_out_later_counts_for_the_gap_in_which_it_was_due_and_for_no_other() {
         let mut shards = served(&[(0, 10), (400, 401), (2_000, 2_001)]);
         shards.failed(SLOT, 50 * MS);
-        shards.end(5_050 * MS);
+        shards.end(5_050 * MS, 5_050 * MS);
         assert_eq!(windows(&[shards]), [(50, 401, true)]);
     }
 
@@ -396,7 +414,9 @@ mod tests {
         let shorter = served(&[(140, 150), (200, 700)]);
         let idle_then = served(&[(0, 1), (800, 801)]);
         let up: Vec<(u64, u64)> = (0..80).map(|number| (number * 10, number * 10 + 1)).collect();
-        assert_eq!(windows(&[down.clone(), shards()]), [(100, 600, true)], "one does not ask");
+        let mut absent = shards();
+        absent.end(900 * MS, 900 * MS);
+        assert_eq!(windows(&[down.clone(), absent]), [(100, 600, true)], "one does not ask");
         assert_eq!(windows(&[down.clone(), shorter]), [(150, 600, true)]);
         assert_eq!(windows(&[down.clone(), idle_then]), [(100, 600, true)]);
         assert_eq!(windows(&[down, served(&up)]), []);
@@ -407,7 +427,7 @@ mod tests {
         let seldom: Vec<(u64, u64)> = (0..1_000).map(|n| (n * 1_000, n * 1_000 + 1)).collect();
         for answers in [&seldom[..1], &seldom] {
             let mut threads = [served(&[(0, 1), (100, 600)]), served(answers)];
-            threads.iter_mut().for_each(|thread| thread.end(1_000_000 * MS));
+            threads.iter_mut().for_each(|thread| thread.end(1_000_000 * MS, 1_000_000 * MS));
             assert_eq!(windows(&threads), [(100, 600, true)], "{} requests", answers.len());
         }
     }
@@ -424,5 +444,35 @@ mod tests {
         assert_eq!(summarize(&[first, second], 0)[0].done, [3, 1]);
         let many: Vec<(u64, u64)> = (1..2000).map(|n| (n * 1000, n * 1000 + 500)).collect();
         assert_eq!(windows(&[served(&many)]).len(), GAPS_MAX);
+    }
+
+    #[test]
+    fn a_thread_that_ends_early_hides_no_later_window_and_cuts_none_short() {
+        let mut early = served(&[(0, 1)]);
+        early.end(300 * MS, 300 * MS);
+        let mut late = served(&[(0, 1), (100, 600), (1_000, 1_500)]);
+        late.failed(SLOT, 2_000 * MS);
+        late.end(3_000 * MS, 8_000 * MS);
+        let expected = [(100, 600, true), (1_000, 1_500, true), (2_000, 3_000, false)];
+        assert_eq!(windows(&[early.clone(), late.clone()]), expected);
+        assert_eq!(windows(&[late, early]), expected);
+    }
+
+    #[test]
+    fn the_last_failure_of_a_thread_that_has_ended_makes_no_window_of_later_pauses() {
+        let mut early = served(&[(0, 1)]);
+        early.failed(SLOT, 10 * MS);
+        early.end(20 * MS, 20 * MS);
+        let mut late = served(&[(0, 1), (30, 31), (1_000, 1_001)]);
+        late.end(2_000 * MS, 2_000 * MS);
+        assert_eq!(windows(&[early, late]), []);
+    }
+
+    #[test]
+    fn a_window_lasts_into_the_drain_if_any_thread_is_served_there() {
+        let mut threads = [served(&[(0, 1), (500, 1_500)]), served(&[(0, 1)])];
+        threads[1].failed(SLOT, 510 * MS);
+        threads.iter_mut().for_each(|thread| thread.end(1_000 * MS, 2_000 * MS));
+        assert_eq!(windows(&threads), [(500, 1_500, true)]);
     }
 }

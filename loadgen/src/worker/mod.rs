@@ -668,7 +668,7 @@ impl<W: Wire> Worker<W> {
         let mut shards = self.sink.shards.take();
         if let Some(shards) = &mut shards {
             let asked_ns = if is_used_up { shards.last_due_ns() } else { now_ns };
-            shards.end(asked_ns.min(self.times.end_ns));
+            shards.end(asked_ns.min(self.times.end_ns), now_ns);
         }
         let _ = self.lines.messages.send(Message::Finished(self.summary, shards));
     }
