@@ -98,6 +98,8 @@ struct Shard {
 pub(crate) struct Shards {
     division: Division,
     shards: Vec<Shard>,
+    /// Requests that were due before this are of the warm-up, and in no latency or count of errors.
+    measure_ns: u64,
     /// When the latest request was due that has failed.
     last_failed_ns: u64,
     /// When the thread ended,
@@ -107,8 +109,8 @@ pub(crate) struct Shards {
 }
 
 impl Shards {
-    /// From `start_ns` on.
-    pub fn new(division: Division, start_ns: u64) -> Shards {
+    /// From `start_ns` on, with a warm-up until `measure_ns`.
+    pub fn new(division: Division, start_ns: u64, measure_ns: u64) -> Shards {
         let shard = Shard {
             latencies: histogram(),
             failed: 0,
@@ -120,7 +122,14 @@ impl Shards {
             rows: Vec::new(),
         };
         let shards = vec![shard; division.ranges.len()];
-        Shards { division, shards, last_failed_ns: 0, ended_ns: u64::MAX, load_end_ns: 0 }
+        Shards {
+            division,
+            shards,
+            measure_ns,
+            last_failed_ns: 0,
+            ended_ns: u64::MAX,
+            load_end_ns: 0,
+        }
     }
 
     fn shard(&mut self, slot: u16) -> Option<&mut Shard> {
@@ -130,8 +139,11 @@ impl Shards {
 
     /// A request was answered as asked.
     pub fn done(&mut self, slot: u16, intended_ns: u64, now_ns: u64) {
+        let is_measured = intended_ns >= self.measure_ns;
         let Some(shard) = self.shard(slot) else { return };
-        shard.latencies.saturating_record(now_ns.saturating_sub(intended_ns).max(1));
+        if is_measured {
+            shard.latencies.saturating_record(now_ns.saturating_sub(intended_ns).max(1));
+        }
         shard.done_in_row += 1;
         let since_ns = intended_ns.max(shard.last_done_ns);
         if now_ns.saturating_sub(shard.last_done_ns) >= UNAVAILABLE_NS_MIN {
@@ -156,8 +168,9 @@ impl Shards {
     /// A request failed.
     pub fn failed(&mut self, slot: u16, intended_ns: u64) {
         self.last_failed_ns = self.last_failed_ns.max(intended_ns);
+        let is_measured = intended_ns >= self.measure_ns;
         let Some(shard) = self.shard(slot) else { return };
-        shard.failed += 1;
+        shard.failed += u64::from(is_measured);
         // That it times out is known long after the gap in which it was due.
         let place = shard.gaps.partition_point(|gap| gap.again_ns <= intended_ns);
         if let Some(gap) = shard.gaps.get_mut(place)
@@ -242,13 +255,13 @@ pub struct Window {
 pub struct ShardSummary {
     /// Its first and last slot.
     pub slots: (u16, u16),
-    /// Latencies, to two digits; the warm-up counts.
+    /// Latencies of measured requests, to two digits.
     pub latency: Latency,
-    /// Requests that failed.
+    /// Measured requests that failed.
     pub failed: u64,
     /// When it served nobody although somebody asked.
     pub unavailable: Vec<Window>,
-    /// Requests answered in each row over time.
+    /// Requests answered in each row over time, those of the warm-up included.
     pub done: Vec<u32>,
 }
 
@@ -333,7 +346,7 @@ mod tests {
     const SLOT: u16 = 7;
 
     fn shards() -> Shards {
-        Shards::new(Division::by(|slot| Some(usize::from(slot >= 100))), 0)
+        Shards::new(Division::by(|slot| Some(usize::from(slot >= 100))), 0, 0)
     }
 
     /// Answers given as (due, answered) in milliseconds.
@@ -474,5 +487,19 @@ mod tests {
         threads[1].failed(SLOT, 510 * MS);
         threads.iter_mut().for_each(|thread| thread.end(1_000 * MS, 2_000 * MS));
         assert_eq!(windows(&threads), [(500, 1_500, true)]);
+    }
+
+    #[test]
+    fn the_warm_up_is_in_rows_and_windows_and_in_no_other_figure() {
+        let mut shards = Shards::new(Division::by(|_| Some(0)), 0, 1_000 * MS);
+        shards.failed(SLOT, 500 * MS);
+        shards.done(SLOT, 600 * MS, 1_001 * MS);
+        shards.done(SLOT, 1_000 * MS, 1_002 * MS);
+        shards.failed(SLOT, 1_003 * MS);
+        shards.end_row();
+        let threads = [shards];
+        let ShardSummary { latency, failed, done, .. } = &summarize(&threads, 0)[0];
+        assert_eq!((latency.count, latency.max_ns / MS, *failed), (1, 2, 1));
+        assert_eq!((&done[..], windows(&threads)), (&[2][..], vec![(500, 1_001, true)]));
     }
 }

@@ -430,8 +430,10 @@ impl<W: Wire> Worker<W> {
         let mut first = empty_interval(&self.lines);
         (first.phase, first.start_ns) = (self.phase, times.start_ns);
         self.sink.record = Recorder::new(first, late_from_ns(&self.options));
-        self.sink.shards =
-            self.division.take().map(|division| Shards::new(division, times.start_ns));
+        self.sink.shards = self
+            .division
+            .take()
+            .map(|division| Shards::new(division, times.start_ns, times.measure_ns));
         self.next_rotation_ns = self.rotation_after(times.start_ns);
         self.cpu_at_measure = CpuTime::of_thread();
         while self.clock.now_ns() < times.start_ns {
