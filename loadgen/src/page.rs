@@ -274,7 +274,8 @@ fn throughput(reports: &[Named<'_>]) -> Chart {
 
 /// It goes on behind the load: what a stall at the end has held up is answered there.
 fn latency(reports: &[Named<'_>]) -> Chart {
-    let some = |nanoseconds: u64| (nanoseconds > 0).then(|| ms(nanoseconds));
+    // A row without replies interrupts the line, which would otherwise hide an outage.
+    let some = |nanoseconds: u64| Some(if nanoseconds > 0 { ms(nanoseconds) } else { f64::NAN });
     let lines = match reports {
         [Named { report, .. }] => vec![
             over_time("p50".into(), report, |row| some(row.p50_ns)),
@@ -425,5 +426,37 @@ mod tests {
         let reports = [Named { name: "run", report: &report }];
         let points = |chart: Chart| chart.lines[0].points.len();
         assert_eq!((points(latency(&reports)), points(throughput(&reports))), (2, 1));
+    }
+
+    /// A report with a row for each second, in which so many requests were answered.
+    fn report_of(answered: &[u64]) -> Report {
+        let address = "127.0.0.1:1".parse().expect("an address");
+        let mut report = Report::new(&Options::new(vec![address], Mode::Resp));
+        for (count, start_ns) in answered.iter().zip((0..).step_by(1_000_000_000)) {
+            let mut part = Interval::new(Phase::Measured, start_ns);
+            (part.end_ns, part.counts.reads) = (start_ns + 1_000_000_000, *count);
+            (0..*count).for_each(|_| part.reads.saturating_record(2_000_000));
+            report.add(&Second::merge(&[&part], std::time::UNIX_EPOCH).expect("a part"), 0);
+        }
+        report.finish(&[]);
+        report
+    }
+
+    /// The lines and the dots of each of the four percentiles in the chart of latencies.
+    fn lines_and_dots(answered: &[u64]) -> (usize, usize) {
+        let svg = latency(&[Named { name: "run", report: &report_of(answered) }]).svg();
+        (svg.matches("<polyline").count() / 4, svg.matches("<circle").count() / 4)
+    }
+
+    #[test]
+    fn no_line_of_latencies_is_drawn_across_an_outage() {
+        assert_eq!(lines_and_dots(&[1, 1, 1, 1]), (1, 0));
+        assert_eq!(lines_and_dots(&[1, 1, 0, 0, 1, 1]), (2, 0));
+    }
+
+    #[test]
+    fn a_lone_row_is_drawn_as_a_dot() {
+        assert_eq!(lines_and_dots(&[1]), (0, 1));
+        assert_eq!(lines_and_dots(&[1, 1, 0, 1, 0]), (1, 1));
     }
 }

@@ -34,6 +34,7 @@ pub(crate) enum Axis {
 #[derive(Clone, Debug)]
 pub(crate) struct Line {
     pub name: String,
+    /// The line is interrupted at a point that has no place, such as one whose figure is no number.
     pub points: Vec<(f64, f64)>,
 }
 
@@ -204,22 +205,36 @@ impl Chart {
 
 fn draw(out: &mut String, line: &Line, number: usize, x: &Scale, y: &Scale) {
     let colour = COLOURS[number % COLOURS.len()];
-    let places: Vec<String> = line
-        .points
-        .iter()
-        .filter_map(|(at, figure)| Some(format!("{:.1},{:.1}", x.place(*at)?, y.place(*figure)?)))
-        .collect();
-    // Writing to a string cannot fail.
-    let _ = writeln!(
-        out,
-        "<polyline points=\"{}\" fill=\"none\" stroke=\"{colour}\" stroke-width=\"1.5\"/>",
-        places.join(" ")
-    );
+    let places: Vec<Option<(f64, f64)>> =
+        line.points.iter().map(|(at, figure)| x.place(*at).zip(y.place(*figure))).collect();
+    for piece in places.split(Option::is_none) {
+        stroke(out, piece, colour);
+    }
     if number < NAMES_MAX {
         let top = TOP + 8.0 + 16.0 * number as f64;
         rule(out, [RIGHT + 14.0, top, RIGHT + 34.0, top], colour);
         text(out, RIGHT + 40.0, top + 4.0, "start", &line.name);
     }
+}
+
+/// A piece of a line. One of a single point is a dot, or nothing would be seen of it.
+fn stroke(out: &mut String, piece: &[Option<(f64, f64)>], colour: &str) {
+    // Writing to a string cannot fail.
+    let _ = match piece {
+        [] => Ok(()),
+        [Some((x, y))] => {
+            writeln!(out, "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"2.5\" fill=\"{colour}\"/>")
+        }
+        _ => {
+            let places: Vec<String> =
+                piece.iter().flatten().map(|(x, y)| format!("{x:.1},{y:.1}")).collect();
+            writeln!(
+                out,
+                "<polyline points=\"{}\" fill=\"none\" stroke=\"{colour}\" stroke-width=\"1.5\"/>",
+                places.join(" ")
+            )
+        }
+    };
 }
 
 fn rule(out: &mut String, [x1, y1, x2, y2]: [f64; 4], colour: &str) {
