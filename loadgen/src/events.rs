@@ -18,6 +18,10 @@ use crate::worker::{Clock, Times};
 pub const EVENTS_MAX: usize = 64;
 /// How often a waiting thread looks whether the run has ended.
 const LOOK_AROUND: Duration = Duration::from_millis(20);
+/// How the outcome of an event begins whose time did not come,
+const NOT_DONE: &str = "not done";
+/// and that of one which the system refused.
+const FAILED: &str = "failed";
 
 /// What is to happen.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,7 +78,7 @@ impl FromStr for MarkPlan {
     }
 }
 
-/// Something that happened.
+/// Something that happened, or was to.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Event {
     /// When, in seconds from the start of the load.
@@ -83,6 +87,14 @@ pub struct Event {
     pub what: String,
     /// What came of it.
     pub outcome: String,
+}
+
+impl Event {
+    /// Whether the process was killed or the command started. The outcome tells, so that reports
+    /// of earlier builds do as well.
+    pub(crate) fn has_happened(&self) -> bool {
+        !self.outcome.starts_with(NOT_DONE) && !self.outcome.starts_with(FAILED)
+    }
 }
 
 /// Waits for each plan's time and does it, until all is done or the run has ended.
@@ -111,12 +123,12 @@ pub(crate) fn happen(
                         children.push((events.len(), child));
                         "started".to_owned()
                     }
-                    Err(error) => format!("failed: {error}"),
+                    Err(error) => format!("{FAILED}: {error}"),
                 });
                 (command, outcome)
             }
         };
-        let outcome = outcome.unwrap_or_else(|| "not done: the run ended before".into());
+        let outcome = outcome.unwrap_or_else(|| format!("{NOT_DONE}: the run ended before"));
         events.push(Event { at_s: at_ns as f64 / 1e9, what, outcome });
     }
     while !ended.load(Ordering::Relaxed) {
@@ -139,7 +151,7 @@ fn kill(pid: i32) -> String {
     // SAFETY: the call takes no pointer; the process is one that the user named.
     match unsafe { libc::kill(pid, libc::SIGKILL) } {
         0 => "killed".into(),
-        _ => format!("failed: {}", std::io::Error::last_os_error()),
+        _ => format!("{FAILED}: {}", std::io::Error::last_os_error()),
     }
 }
 

@@ -330,11 +330,14 @@ fn stages(out: &mut String, name: &str, report: &Report) {
 /// What happened, where it is clear in which run.
 fn marks(reports: &[Named<'_>]) -> Vec<(f64, String)> {
     match reports {
-        [Named { report, .. }] => {
-            report.events.iter().map(|event| (event.at_s, event.what.clone())).collect()
-        }
+        [Named { report, .. }] => marks_of(report),
         _ => Vec::new(),
     }
+}
+
+fn marks_of(report: &Report) -> Vec<(f64, String)> {
+    let happened = report.events.iter().filter(|event| event.has_happened());
+    happened.map(|event| (event.at_s, event.what.clone())).collect()
 }
 
 fn events(out: &mut String, name: &str, report: &Report) {
@@ -403,13 +406,14 @@ fn shard_chart(report: &Report) -> Chart {
         x: Axis::Linear,
         y: Axis::Linear,
         lines: report.shards.iter().map(line).collect(),
-        marks: report.events.iter().map(|event| (event.at_s, event.what.clone())).collect(),
+        marks: marks_of(report),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::events::Event;
     use crate::options::{Mode, Options};
     use crate::record::{Interval, Phase};
     use crate::second::Second;
@@ -458,5 +462,17 @@ mod tests {
     fn a_lone_row_is_drawn_as_a_dot() {
         assert_eq!(lines_and_dots(&[1]), (0, 1));
         assert_eq!(lines_and_dots(&[1, 1, 0, 1, 0]), (1, 1));
+    }
+
+    #[test]
+    fn only_events_that_have_happened_are_marked() {
+        let mut report = report_of(&[1, 1]);
+        let outcomes = ["killed", "failed: No such process", "not done: the run ended before"];
+        let event = |what: &str| Event { at_s: 1.0, what: what.into(), outcome: what.into() };
+        report.events = outcomes.map(event).to_vec();
+        let reports = [Named { name: "run", report: &report }];
+        for chart in [throughput(&reports), latency(&reports), shard_chart(&report)] {
+            assert_eq!(chart.marks, [(1.0, "killed".to_owned())], "{}", chart.title);
+        }
     }
 }

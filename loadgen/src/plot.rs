@@ -165,7 +165,9 @@ impl Chart {
     /// The chart as an `svg` element.
     pub fn svg(&self) -> String {
         let points = || self.lines.iter().flat_map(|line| line.points.iter());
-        let x = Scale::of(self.x, points().map(|point| point.0), LEFT, RIGHT);
+        // A mark behind the last point needs room, or it would be drawn at that point's time.
+        let marks = self.marks.iter().map(|mark| mark.0);
+        let x = Scale::of(self.x, points().map(|point| point.0).chain(marks), LEFT, RIGHT);
         let y = Scale::of(self.y, points().map(|point| point.1), BOTTOM, TOP);
         let mut out = format!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" \
@@ -306,5 +308,14 @@ mod tests {
         ] {
             assert_eq!(short(number), expected);
         }
+    }
+
+    #[test]
+    fn a_mark_behind_the_last_point_is_drawn_behind_it() {
+        let svg = chart(Axis::Linear, Axis::Linear, &[(0.0, 1.0), (0.5, 1.0)]);
+        let half = (LEFT + RIGHT) / 2.0;
+        assert!(svg.contains(&format!("\"{LEFT:.1},{TOP:.1} {half:.1},{TOP:.1}\"")), "{svg}");
+        let mark = format!("x2=\"{RIGHT:.1}\" y2=\"{BOTTOM:.1}\" stroke=\"#b2182b\"");
+        assert!(svg.contains(&mark), "{svg}");
     }
 }
