@@ -97,23 +97,26 @@ impl Event {
     }
 }
 
-/// Waits for each plan's time and does it, until all is done or the run has ended.
+/// Waits for each plan's time and does it, until all is done or the run has ended or is stopped.
 pub(crate) fn happen(
     mut plans: Vec<Plan>,
     clock: Clock,
     times: Times,
     ended: &AtomicBool,
+    stop: Option<&AtomicBool>,
 ) -> Vec<Event> {
+    // A run that is stopped goes on for up to a timeout, but its user wants nothing more done.
+    let is_stopped = || stop.is_some_and(|stop| stop.load(Ordering::Relaxed));
     plans.sort_by_key(|plan| plan.at);
     let mut events = Vec::new();
     let mut children: Vec<(usize, Child)> = Vec::new();
     for plan in plans {
         let due_ns = times.measure_ns.saturating_add(plan.at.as_nanos() as u64);
-        while clock.now_ns() < due_ns && !ended.load(Ordering::Relaxed) {
+        while clock.now_ns() < due_ns && !ended.load(Ordering::Relaxed) && !is_stopped() {
             let left = Duration::from_nanos(due_ns.saturating_sub(clock.now_ns()));
             std::thread::sleep(left.min(LOOK_AROUND));
         }
-        let in_time = clock.now_ns() >= due_ns;
+        let in_time = clock.now_ns() >= due_ns && !is_stopped();
         let at_ns = clock.now_ns().saturating_sub(times.start_ns);
         let (what, outcome) = match plan.action {
             Action::Kill(pid) => (format!("kill -9 {pid}"), in_time.then(|| kill(pid))),

@@ -127,11 +127,14 @@ fn happening(
         return Ok(None);
     }
     let (plans, times, ended) = (options.events.clone(), Arc::clone(times), Arc::clone(ended));
+    let stop = options.stop.clone();
     let body = move || {
         while times.get().is_none() && !ended.load(Ordering::Relaxed) {
             std::thread::sleep(Duration::from_millis(1));
         }
-        times.get().map_or(Vec::new(), |times| happen(plans, clock, *times, &ended))
+        times
+            .get()
+            .map_or(Vec::new(), |times| happen(plans, clock, *times, &ended, stop.as_deref()))
     };
     let thread = std::thread::Builder::new().name("events".into()).spawn(body);
     thread.map(Some).map_err(Error::System)

@@ -5,7 +5,7 @@ mod servers;
 use std::net::TcpListener;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use loadgen::{Action, Arrivals, Mode, Options, Pacing, Plan, Second, Shape, run};
@@ -40,6 +40,19 @@ fn a_process_is_killed_and_commands_are_run_when_they_are_due() {
     assert!(kill.what.contains(&pid.to_string()));
     assert!(never.outcome.starts_with("not done"), "{never:?}");
     assert!(report.render().contains("kill -9"));
+}
+
+#[test]
+fn nothing_that_is_due_after_an_interrupt_is_done() {
+    let store = Store::default();
+    let server = Server::new(move |arguments| Act::Say(store.reply(arguments)));
+    let report = measure(Options {
+        events: vec![plan(0, Action::Run("true".into()))],
+        stop: Some(Arc::new(AtomicBool::new(true))),
+        ..options(&server, Mode::Resp)
+    });
+    let [never] = &report.events[..] else { panic!("{:?}", report.events) };
+    assert!(never.outcome.starts_with("not done"), "{never:?}");
 }
 
 /// The second of two servers ends, and the first one takes its slots over after a while.
