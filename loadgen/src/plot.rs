@@ -79,7 +79,8 @@ fn three_digits(number: f64) -> String {
         n if n >= 100.0 || n == 0.0 => 0,
         n if n >= 10.0 => 1,
         n if n >= 1.0 => 2,
-        _ => 3,
+        // The zeros behind the point are no digits that count.
+        n => (2.0 - n.log10().floor()) as usize,
     };
     let text = format!("{number:.decimals$}");
     match text.contains('.') {
@@ -317,5 +318,11 @@ mod tests {
         assert!(svg.contains(&format!("\"{LEFT:.1},{TOP:.1} {half:.1},{TOP:.1}\"")), "{svg}");
         let mark = format!("x2=\"{RIGHT:.1}\" y2=\"{BOTTOM:.1}\" stroke=\"#b2182b\"");
         assert!(svg.contains(&mark), "{svg}");
+    }
+
+    #[test]
+    fn small_numbers_keep_three_digits() {
+        let numbers = [0.1234, 0.01234, 0.001_236, 0.0001, 0.099_99];
+        assert_eq!(numbers.map(short), ["0.123", "0.0123", "0.00124", "0.0001", "0.1"]);
     }
 }
