@@ -7,7 +7,7 @@
 use std::fmt::Write;
 
 use crate::plot::{Axis, Chart, Line, escape, short};
-use crate::report::{Report, SecondSummary};
+use crate::report::{Latency, Report, SecondSummary};
 use crate::shards::{ShardSummary, Window};
 
 /// A report and what it is called.
@@ -23,24 +23,25 @@ pub struct Named<'a> {
 struct Figure {
     name: &'static str,
     unit: &'static str,
-    of: fn(&Report) -> f64,
+    /// Nothing where it is of answered requests and none was: a zero would beat every other run.
+    of: fn(&Report) -> Option<f64>,
 }
 
 const FIGURES: [Figure; 11] = [
-    Figure { name: "throughput", unit: "op/s", of: |report| report.throughput },
-    Figure { name: "mean", unit: "ms", of: |report| report.all.mean_ns / 1e6 },
-    Figure { name: "p50", unit: "ms", of: |report| ms(report.all.p50_ns) },
-    Figure { name: "p90", unit: "ms", of: |report| ms(report.all.p90_ns) },
-    Figure { name: "p99", unit: "ms", of: |report| ms(report.all.p99_ns) },
-    Figure { name: "p99.9", unit: "ms", of: |report| ms(report.all.p999_ns) },
-    Figure { name: "p99.99", unit: "ms", of: |report| ms(report.all.p9999_ns) },
-    Figure { name: "max", unit: "ms", of: |report| ms(report.all.max_ns) },
-    Figure { name: "requests", unit: "", of: |report| report.all.count as f64 },
-    Figure { name: "errors", unit: "", of: |report| report.failed() as f64 },
+    Figure { name: "throughput", unit: "op/s", of: |report| Some(report.throughput) },
+    Figure { name: "mean", unit: "ms", of: |report| answered(report, report.all.mean_ns / 1e6) },
+    Figure { name: "p50", unit: "ms", of: |report| answered(report, ms(report.all.p50_ns)) },
+    Figure { name: "p90", unit: "ms", of: |report| answered(report, ms(report.all.p90_ns)) },
+    Figure { name: "p99", unit: "ms", of: |report| answered(report, ms(report.all.p99_ns)) },
+    Figure { name: "p99.9", unit: "ms", of: |report| answered(report, ms(report.all.p999_ns)) },
+    Figure { name: "p99.99", unit: "ms", of: |report| answered(report, ms(report.all.p9999_ns)) },
+    Figure { name: "max", unit: "ms", of: |report| answered(report, ms(report.all.max_ns)) },
+    Figure { name: "requests", unit: "", of: |report| Some(report.all.count as f64) },
+    Figure { name: "errors", unit: "", of: |report| Some(report.failed() as f64) },
     Figure {
         name: "generator CPU",
         unit: "µs/op",
-        of: |report| report.generator.cpu_ns_per_operation / 1e3,
+        of: |report| answered(report, report.generator.cpu_ns_per_operation / 1e3),
     },
 ];
 
@@ -48,11 +49,27 @@ fn ms(nanoseconds: u64) -> f64 {
     nanoseconds as f64 / 1e6
 }
 
+fn answered(report: &Report, figure: f64) -> Option<f64> {
+    (report.all.count > 0).then_some(figure)
+}
+
+/// One of the times of some latencies in milliseconds, or a dash if they are of no request.
+fn time(latency: &Latency, time_ns: u64) -> String {
+    if latency.count > 0 { short(ms(time_ns)) } else { "–".into() }
+}
+
 /// The ratio to the first report, where there is one.
 fn ratio(figure: &Figure, reports: &[Named<'_>], report: &Report) -> Option<f64> {
-    let first = (figure.of)(reports.first()?.report);
+    let (first, own) = ((figure.of)(reports.first()?.report)?, (figure.of)(report)?);
     let is_first = std::ptr::eq(reports.first()?.report, report);
-    (!is_first && first > 0.0).then(|| (figure.of)(report) / first)
+    (!is_first && first > 0.0).then(|| own / first)
+}
+
+/// A figure of a report with its ratio, or a dash.
+fn cell(figure: &Figure, reports: &[Named<'_>], report: &Report) -> String {
+    let ratio = ratio(figure, reports, report);
+    let ratio = ratio.map_or(String::new(), |ratio| format!(" ({ratio:.2}×)"));
+    (figure.of)(report).map_or("–".into(), |own| format!("{}{ratio}", short(own)))
 }
 
 /// The figures of all reports as a table for people, each with its ratio to the first.
@@ -66,9 +83,7 @@ pub fn compare(reports: &[Named<'_>]) -> String {
     for figure in &FIGURES {
         let _ = write!(out, "{:<22}", format!("{} {}", figure.name, figure.unit));
         for Named { report, .. } in reports {
-            let ratio = ratio(figure, reports, report);
-            let ratio = ratio.map_or(String::new(), |ratio| format!(" ({ratio:.2}×)"));
-            let _ = write!(out, "{:>26}", format!("{}{ratio}", short((figure.of)(report))));
+            let _ = write!(out, "{:>26}", cell(figure, reports, report));
         }
         out.push('\n');
     }
@@ -160,11 +175,7 @@ fn figures(out: &mut String, reports: &[Named<'_>]) {
     row(out, "th", &std::iter::once(String::new()).chain(names).collect::<Vec<String>>());
     for figure in &FIGURES {
         let title = format!("{} {}", figure.name, figure.unit);
-        let cells = reports.iter().map(|Named { report, .. }| {
-            let ratio = ratio(figure, reports, report);
-            let ratio = ratio.map_or(String::new(), |ratio| format!(" ({ratio:.2}×)"));
-            format!("{}{ratio}", short((figure.of)(report)))
-        });
+        let cells = reports.iter().map(|Named { report, .. }| cell(figure, reports, report));
         row(out, "td", &std::iter::once(title).chain(cells).collect::<Vec<String>>());
     }
     out.push_str("</table>\n");
@@ -182,7 +193,7 @@ fn parts(out: &mut String, reports: &[Named<'_>]) {
         for (title, part) in [("own", &parts.own), ("rest", &parts.rest)] {
             let times = [part.p50_ns, part.p90_ns, part.p99_ns, part.p999_ns, part.max_ns];
             let mut cells = vec![(*name).to_owned(), title.to_owned()];
-            cells.extend(times.map(|time_ns| short(ms(time_ns))));
+            cells.extend(times.map(|time_ns| time(part, time_ns)));
             row(out, "td", &cells);
         }
     }
@@ -316,10 +327,10 @@ fn stages(out: &mut String, name: &str, report: &Report) {
                 format!("{:.1} – {:.1} s", stage.start_s, stage.end_s),
                 short(stage.offered),
                 short(stage.rate),
-                short(ms(latency.p50_ns)),
-                short(ms(latency.p99_ns)),
-                short(ms(latency.p999_ns)),
-                short(ms(latency.max_ns)),
+                time(latency, latency.p50_ns),
+                time(latency, latency.p99_ns),
+                time(latency, latency.p999_ns),
+                time(latency, latency.max_ns),
                 stage.failed.to_string(),
             ],
         );
@@ -375,9 +386,9 @@ fn shards(out: &mut String, name: &str, report: &Report) {
             &[
                 format!("{}–{}", shard.slots.0, shard.slots.1),
                 shard.latency.count.to_string(),
-                short(ms(shard.latency.p50_ns)),
-                short(ms(shard.latency.p99_ns)),
-                short(ms(shard.latency.max_ns)),
+                time(&shard.latency, shard.latency.p50_ns),
+                time(&shard.latency, shard.latency.p99_ns),
+                time(&shard.latency, shard.latency.max_ns),
                 shard.failed.to_string(),
                 windows.join("; "),
             ],
@@ -474,5 +485,20 @@ mod tests {
         for chart in [throughput(&reports), latency(&reports), shard_chart(&report)] {
             assert_eq!(chart.marks, [(1.0, "killed".to_owned())], "{}", chart.title);
         }
+    }
+
+    #[test]
+    fn a_run_without_successes_has_dashes_and_wins_no_comparison() {
+        let (good, mut bad) = (report_of(&[1]), report_of(&[0]));
+        let (latency, unavailable, done) = (Latency::default(), Vec::new(), Vec::new());
+        bad.shards.push(ShardSummary { slots: (0, 9), latency, failed: 7, unavailable, done });
+        let reports = [Named { name: "good", report: &good }, Named { name: "bad", report: &bad }];
+        let table = compare(&reports);
+        let dashes = table.lines().filter(|line| line.ends_with('–'));
+        let names: Vec<&str> = dashes.filter_map(|line| line.split(' ').next()).collect();
+        assert_eq!(names, ["mean", "p50", "p90", "p99", "p99.9", "p99.99", "max", "generator"]);
+        let page = page(&reports);
+        assert!(page.contains("<td>p99 ms</td><td>2</td><td>–</td>"), "{page}");
+        assert!(page.contains("<td>0</td><td>–</td><td>–</td><td>–</td><td>7</td>"), "{page}");
     }
 }
