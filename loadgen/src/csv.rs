@@ -7,14 +7,17 @@
 //!   `incr`, `decr` and `write` write; `delete` and `remove` remove. Upper or lower case.
 //! - TTL: seconds, a whole number, 0 for none; may be left out with its comma.
 //!
-//! Empty lines, lines that begin with `#`, and a first line whose first field is `timestamp` or
-//! `time` are skipped. Anything else is an error with the number of its line: a trace that was read
-//! in part would be another one. Nothing is allocated per line.
+//! Empty lines, lines that begin with `#`, lines before the first request whose first field is
+//! `timestamp` or `time`, and a byte order mark at the start are skipped. Anything else is an error
+//! with the number of its line: a trace that was read in part would be another one. Nothing is
+//! allocated per line.
 
 use std::io::{BufRead, Read};
 
 /// Longest line, in bytes, with its end.
 pub const LINE_BYTES_MAX: usize = 64 * 1024;
+/// What spreadsheets write at the start of a file in UTF-8.
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Why a trace was refused.
 #[derive(Debug, thiserror::Error)]
@@ -74,12 +77,14 @@ pub struct Requests<R> {
     input: R,
     line: Vec<u8>,
     number: u64,
+    /// Whether a line with a request has been read.
+    has_begun: bool,
 }
 
 impl<R: BufRead> Requests<R> {
     /// From the first line on.
     pub fn new(input: R) -> Requests<R> {
-        Requests { input, line: Vec::new(), number: 0 }
+        Requests { input, line: Vec::new(), number: 0, has_begun: false }
     }
 
     /// The next request; none behind the last one.
@@ -91,10 +96,11 @@ impl<R: BufRead> Requests<R> {
             if !self.read_line()? {
                 return Ok(None);
             }
-            if !is_skipped(self.text()?, self.number) {
+            if !is_skipped(self.text()?, self.has_begun) {
                 break;
             }
         }
+        self.has_begun = true;
         let (number, text) = (self.number, self.text()?);
         parse(text, number).map(Some).map_err(|what| CsvError::Line { line: number, what })
     }
@@ -114,6 +120,9 @@ impl<R: BufRead> Requests<R> {
             let what = format!("longer than {LINE_BYTES_MAX} bytes");
             return Err(CsvError::Line { line: self.number, what });
         }
+        if self.number == 1 && self.line.starts_with(BYTE_ORDER_MARK) {
+            self.line.drain(..BYTE_ORDER_MARK.len());
+        }
         Ok(true)
     }
 
@@ -124,12 +133,12 @@ impl<R: BufRead> Requests<R> {
 }
 
 /// Whether a line has no request and need not have one.
-fn is_skipped(text: &str, number: u64) -> bool {
+fn is_skipped(text: &str, has_begun: bool) -> bool {
     let is_title = || {
         let head = text.split(',').next().unwrap_or_default().trim();
         ["timestamp", "time"].iter().any(|title| head.eq_ignore_ascii_case(title))
     };
-    text.is_empty() || text.starts_with('#') || (number == 1 && is_title())
+    text.is_empty() || text.starts_with('#') || (!has_begun && is_title())
 }
 
 /// The request of a line, or what is wrong with it.
@@ -207,6 +216,20 @@ mod tests {
         assert_eq!(parts(titled.as_bytes()), Ok(expected));
         for nothing in ["", "\n\n", "Time,key,size,op,ttl\n"] {
             assert_eq!(parts(nothing.as_bytes()), Ok(vec![]));
+        }
+    }
+
+    #[test]
+    fn titles_may_follow_remarks_and_empty_lines() {
+        let text = "# a remark\n\ntimestamp,key,size,op\n0,a,1,get\n";
+        assert_eq!(parts(text.as_bytes()), Ok(vec![(0.0, "a".into(), 1, Operation::Read, 0)]));
+    }
+
+    #[test]
+    fn a_byte_order_mark_at_the_start_is_skipped() {
+        for head in ["", "\n", "# a remark\n", "timestamp,key,size,op\n"] {
+            let text = format!("\u{feff}{head}0,a,1,get\n");
+            assert_eq!(parts(text.as_bytes()), Ok(vec![(0.0, "a".into(), 1, Operation::Read, 0)]));
         }
     }
 
