@@ -508,14 +508,8 @@ impl<W: Wire> Worker<W> {
     }
 
     fn reconnect_ns(&mut self, index: usize) -> u64 {
-        let crowd_ns = self.connections.len() as u64 * RECONNECT_NS_PER_CONNECTION;
-        self.backoff_ns(self.connections[index].attempts, RECONNECT_NS_MAX.max(crowd_ns))
-    }
-
-    fn backoff_ns(&mut self, attempts: u32, most_ns: u64) -> u64 {
-        let doublings = attempts.min(10);
-        let backoff_ns = (BACKOFF_NS_MIN << doublings).min(most_ns);
-        backoff_ns / 2 + self.jitter.below(backoff_ns / 2)
+        let most_ns = reconnect_ns_max(self.connections.len());
+        backoff_ns(self.connections[index].attempts, most_ns, &mut self.jitter)
     }
 
     /// A connection ended. What was in flight on it is settled by its class.
@@ -567,7 +561,7 @@ impl<W: Wire> Worker<W> {
         }
         let Some(end_ns) = self.rest.end_ns else {
             let attempts = if self.sink.done > self.rest.done { 0 } else { self.rest.attempts + 1 };
-            let end_ns = Some(now_ns + self.backoff_ns(attempts, REST_NS_MAX));
+            let end_ns = Some(now_ns + backoff_ns(attempts, REST_NS_MAX, &mut self.jitter));
             self.rest = Rest { end_ns, attempts, done: self.sink.done };
             return;
         };
@@ -702,6 +696,17 @@ impl<W: Wire> Worker<W> {
     }
 }
 
+/// The longest wait before connecting again, for a thread with so many connections.
+fn reconnect_ns_max(connections: usize) -> u64 {
+    RECONNECT_NS_MAX.max(connections as u64 * RECONNECT_NS_PER_CONNECTION)
+}
+
+fn backoff_ns(attempts: u32, most_ns: u64, jitter: &mut Random) -> u64 {
+    let doublings = attempts.min(10);
+    let backoff_ns = (BACKOFF_NS_MIN << doublings).min(most_ns);
+    backoff_ns / 2 + jitter.below(backoff_ns / 2)
+}
+
 /// An interval the collector has sent back, or should it be slow, a new one.
 fn empty_interval(lines: &Lines) -> Box<Interval> {
     let fresh = |_| Box::new(Interval::new(Phase::Warmup, 0));
@@ -710,4 +715,31 @@ fn empty_interval(lines: &Lines) -> Box<Interval> {
 
 fn late_from_ns(options: &Options) -> u64 {
     options.late_after.as_nanos() as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_is_tried_again_within_100_ms_and_later_only_beyond_500_connections() {
+        let mut jitter = Random::stream(1, 0);
+        for (connections, attempts, most_ms) in [
+            (1, 0, 20),
+            (1, 1, 40),
+            (1, 3, 100),
+            (1, u32::MAX, 100),
+            (500, u32::MAX, 100),
+            (550, u32::MAX, 110),
+            (10_000, 0, 20),
+            (10_000, u32::MAX, 2_000),
+        ] {
+            let (bound_ns, most_ns) = (reconnect_ns_max(connections), most_ms * 1_000_000);
+            for _ in 0..1_000 {
+                let wait_ns = backoff_ns(attempts, bound_ns, &mut jitter);
+                let is_within = (most_ns / 2..most_ns).contains(&wait_ns);
+                assert!(is_within, "{wait_ns} ns, {connections} connections, {attempts} attempts");
+            }
+        }
+    }
 }
