@@ -9,7 +9,8 @@
 //! outcome is known to be *not done* (the server said so, or never saw them). A write that was
 //! sent and not answered ends as *unknown*; only its caller knows whether twice is harmless.
 //! A connection that owes only reads is taken for lost when no byte has come for a third of the
-//! deadline, half a second at least, and another server is known.
+//! deadline, half a second at least, and another server is known. A read that has lost one
+//! connection waits on the next until the deadline.
 //!
 //! Commands of one batch for the same slot run in their order unless one is tried again.
 //! For that they share a connection: a slot that the batch writes is read from its leader.
@@ -509,9 +510,14 @@ impl Client {
             self.links.iter().filter(|(_, link)| overdue(link)).map(|(token, _)| *token).collect();
         for token in tokens {
             let Some(link) = self.links.get_mut(&token) else { continue };
-            let is_read =
-                |ticket| batch.jobs.get(ticket as usize).is_some_and(|job| job.command.is_read());
-            if link.is_heard() && !link.channel.awaited().all(is_read) {
+            // Where all servers are slow, a read would never be given the time that it takes.
+            let may_leave = |ticket| {
+                batch.jobs.get(ticket as usize).is_some_and(|job| {
+                    job.command.is_read()
+                        && !matches!(job.latest, Some(Error::ConnectionLost { .. }))
+                })
+            };
+            if link.is_heard() && !link.channel.awaited().all(may_leave) {
                 link.wait_anew(now);
             } else {
                 self.close(token, &LinkState::Lost, batch, now);

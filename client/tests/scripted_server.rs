@@ -647,6 +647,17 @@ fn reads_leave_a_silent_server_for_another() {
 }
 
 #[test]
+fn a_read_that_has_left_one_silent_server_waits_for_the_next() {
+    let listeners = [reserved(), reserved()];
+    let seeds = listeners.iter().map(|(_, address)| address.clone()).collect();
+    assert!(direct(seeds).get(b"k").is_err());
+    for (listener, _) in listeners {
+        listener.set_nonblocking(true).expect("a listener");
+        assert_eq!(listener.incoming().take_while(Result::is_ok).count(), 1);
+    }
+}
+
+#[test]
 fn a_write_waits_for_a_silent_server_until_the_deadline() {
     let (_listener, frozen) = reserved();
     let mut client = direct(vec![frozen, serve(|_| bulk("v"))]);
