@@ -2,8 +2,12 @@
 
 use std::fmt;
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::str::FromStr;
+use std::time::Duration;
+
+/// For how long each of several addresses of a host is tried.
+const TRIAL_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A host and a port. IPv6 hosts stand without brackets.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -15,19 +19,27 @@ pub struct Address {
 }
 
 impl Address {
-    /// The first socket address. A host that is not an IP address is looked up, which may block for
-    /// as long as the system's resolver allows.
+    /// The socket address. A host that is not an IP address is looked up, which may block for as
+    /// long as the system's resolver allows. Of several it is the first that takes a connection
+    /// within a fifth of a second, or else the first.
     ///
     /// # Errors
     /// If the host is not known.
     pub fn resolve(&self) -> io::Result<SocketAddr> {
-        self.resolve_all()?.into_iter().next().ok_or_else(no_address)
+        listening(&self.resolve_all()?).ok_or_else(no_address)
     }
 
     /// All socket addresses, the preferred one first. A server may listen on only one of them.
     pub(crate) fn resolve_all(&self) -> io::Result<Vec<SocketAddr>> {
         Ok((&*self.host, self.port).to_socket_addrs()?.collect())
     }
+}
+
+/// `localhost` often stands for `::1` first, where a server may not listen.
+fn listening(sockets: &[SocketAddr]) -> Option<SocketAddr> {
+    let connect = |socket| TcpStream::connect_timeout(&socket, TRIAL_TIMEOUT).map(|_| socket);
+    let reached = (sockets.len() > 1).then(|| first_reached(sockets.iter().copied(), connect));
+    reached.and_then(Result::ok).or(sockets.first().copied())
 }
 
 /// What `connect` makes of the first socket address at which it succeeds, or its last error.
@@ -103,6 +115,15 @@ mod tests {
         for wrong in ["", "7400", ":7400", "host:", "host:0", "host:65536", "a b:1", "host:1x"] {
             assert!(wrong.parse::<Address>().is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn of_several_addresses_the_one_is_taken_at_which_a_server_listens() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+        let open = listener.local_addr().expect("its address");
+        let closed = SocketAddr::from(([127, 0, 0, 2], open.port()));
+        assert_eq!(listening(&[closed, open]), Some(open));
+        assert_eq!(listening(&[closed, closed]), Some(closed));
     }
 
     #[test]
