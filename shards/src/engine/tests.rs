@@ -1,5 +1,7 @@
 //! One core by itself: what it tells others of what it hears.
 
+use raft::eraftpb::EntryType;
+
 use super::Core;
 use super::frames::{FrameBuilder, Message, Messages, RepliesHeader};
 use super::journal::Journal;
@@ -11,8 +13,9 @@ use crate::contract::{
     CoreConfig, DiskOperation, Durability, Input, LeaderView, Now, OutFrame, Outputs,
     SCRUB_PASS_MIN,
 };
-use crate::ids::{Address, CoreIndex, Millis, NodeId, ShardId, Term, Version};
+use crate::ids::{Address, CoreIndex, Millis, Nanos, NodeId, ShardId, Term, Version};
 use crate::placement::Placement;
+use crate::raft_log::EntryRef;
 use crate::reply::{Status, Token};
 use crate::reply_item::ReplyItem;
 use crate::request::RequestBatch;
@@ -115,6 +118,32 @@ fn the_watermark_of_a_new_log_comes_from_the_seed_of_its_core() {
         bytes[12..16].to_vec()
     });
     assert_ne!(one, other);
+}
+
+#[test]
+fn proposals_wait_for_the_log_unless_three_short_writes_in_a_row_were_slow() {
+    const FAST: u64 = 1_000_000;
+    const SLOW: u64 = FAST + 1;
+    let mut journal = Journal::new(&config(), &Recovered::default());
+    let long = vec![7; 64 << 10];
+    let mut index = 0;
+    let mut holds_during = |(took, data): (u64, &[u8])| {
+        index += 1;
+        let writer = journal.writer().expect("a log");
+        let entry = EntryRef { index, term: 1, entry_type: EntryType::EntryNormal, data };
+        writer.entries(ShardId(0), std::iter::once(entry));
+        writer.want();
+        let Some(DiskOperation::Write { id, .. }) = journal.next_write(vec![], Nanos(0)) else {
+            panic!("no write")
+        };
+        let holds = journal.holds_proposals();
+        journal.complete(id, Nanos(took));
+        holds
+    };
+    let slow: (u64, &[u8]) = (SLOW, b"short");
+    for other in [(FAST, slow.1), (SLOW, &long), slow] {
+        assert_eq!([slow, slow, slow, other].map(&mut holds_during), [true, true, true, false]);
+    }
 }
 
 #[test]
