@@ -26,7 +26,11 @@ impl Core {
         let is_wanted = self.replica_mut(chunk.shard).is_some_and(|replica| {
             replica.id() == chunk.to && replica.view().leader.is_none_or(|node| node == from.node)
         });
-        if !is_wanted || chunk.offset == 0 && !self.has_memory_for(chunk.shard) {
+        let has_to_wait = is_wanted && chunk.offset == 0 && !self.has_memory_for(chunk.shard);
+        if has_to_wait {
+            self.transfers.line_up(chunk.shard);
+        }
+        if !is_wanted || has_to_wait {
             return self.acknowledge(from, chunk.shard, SnapshotAck::refusing(chunk.transfer));
         }
         self.make_room_for_chunk();
@@ -35,11 +39,10 @@ impl Core {
         }
     }
 
-    /// Whether the store of `shard` may be held twice, beside those that are.
+    /// Whether the store of `shard` may be held twice, beside those that are or have waited longer.
     fn has_memory_for(&self, shard: ShardId) -> bool {
         let bytes = |shard: ShardId| self.store(shard).map_or(0, Store::bytes);
-        let others: u64 =
-            self.transfers.arriving().filter(|other| *other != shard).map(bytes).sum();
+        let others: u64 = self.transfers.ahead_of(shard).map(bytes).sum();
         let all: u64 = self.inhabited.iter().copied().map(bytes).sum();
         others.min(bytes(shard)) == 0
             || others + bytes(shard) <= DOUBLED_BYTES.max(all / DOUBLED_PARTS)

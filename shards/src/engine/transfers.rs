@@ -14,7 +14,9 @@
 //!
 //! A receiver may refuse to begin, for minutes. Every attempt would cost a window of bytes, and one
 //! in sixty a pass over the whole store. So whoever was turned away *knocks* before the next, with
-//! a first chunk that is empty; the receiver keeps the place for who is let in.
+//! a first chunk that is empty; the receiver keeps the place for who is let in. Those that it has
+//! refused stand in *line*: one that asks more often, or begins anew again and again, would be the
+//! first every time.
 
 mod window;
 
@@ -42,7 +44,8 @@ const FINISHED_KEYS_MAX: usize = 32 << 10;
 const ASKING_TICKS: u32 = 5;
 /// The number of the transfer that a knock begins. No other comes to it.
 const KNOCK: u64 = 3 << 62;
-/// Ticks for which its place is kept (1 s). Who has knocked may have begun another meanwhile.
+/// Ticks for which its place is kept, also that in line (1 s). Who has knocked may have begun
+/// another meanwhile.
 const KEPT_TICKS: u32 = 20;
 
 #[derive(Debug)]
@@ -135,6 +138,8 @@ pub struct Transfers {
     rounds: BTreeMap<Address, Round>,
     /// Whose last snapshot was refused from its beginning, and where.
     turned_away: BTreeSet<(ShardId, Address)>,
+    /// The shards that were refused here, each with the ticks since it has asked last.
+    line: Vec<(ShardId, u32)>,
     /// Whether a window has room for more than a turn has sent.
     has_to_pump: bool,
     /// What came in vain, and the stores of replicas that have begun anew.
@@ -153,6 +158,7 @@ impl Transfers {
             incoming: BTreeMap::new(),
             rounds: BTreeMap::new(),
             turned_away: BTreeSet::new(),
+            line: Vec::new(),
             has_to_pump: false,
             remains: Remains::default(),
             scratch: Vec::new(),
@@ -164,9 +170,21 @@ impl Transfers {
         self.outgoing.len() + self.incoming.len()
     }
 
-    /// The shards of which one is arriving.
-    pub fn arriving(&self) -> impl Iterator<Item = ShardId> {
-        self.incoming.keys().copied()
+    /// The other shards of which one is arriving, and those that are in line in front of this one.
+    pub fn ahead_of(&self, shard: ShardId) -> impl Iterator<Item = ShardId> {
+        let is_let_in = self.incoming.get(&shard).is_some_and(|known| known.transfer == KNOCK);
+        let line = self.line.iter().map(|&(waiting, _)| waiting);
+        let in_front = line.take_while(move |&waiting| waiting != shard && !is_let_in);
+        self.incoming.keys().copied().filter(move |&other| other != shard).chain(in_front)
+    }
+
+    /// Has a shard wait in line. What has come of an earlier snapshot of it will not be continued.
+    pub fn line_up(&mut self, shard: ShardId) {
+        self.discard(|other, _| other == shard);
+        match self.line.iter_mut().find(|(waiting, _)| *waiting == shard) {
+            Some((_, idle_ticks)) => *idle_ticks = 0,
+            None => self.line.push((shard, 0)),
+        }
     }
 
     /// Whether another snapshot may be sent to anybody.
@@ -321,6 +339,8 @@ impl Transfers {
             incoming.idle_ticks
                 >= if incoming.transfer == KNOCK { KEPT_TICKS } else { 2 * STALL_TICKS }
         });
+        self.line.iter_mut().for_each(|(_, idle_ticks)| *idle_ticks += 1);
+        self.line.retain(|&(_, idle_ticks)| idle_ticks < KEPT_TICKS);
         self.remains.free_some();
         let mut rounds = std::mem::take(&mut self.rounds);
         rounds.retain(|&to, round| {
@@ -368,6 +388,7 @@ impl Transfers {
         let refusal = SnapshotAck::refusing(chunk.transfer);
         if chunk.offset == 0 {
             self.discard(|shard, _| shard == chunk.shard);
+            self.line.retain(|&(waiting, _)| waiting != chunk.shard);
             self.incoming.insert(chunk.shard, Incoming::new(config, from, chunk));
         }
         // The rest of a former leader's transfer must not end that of the present one.
@@ -498,16 +519,33 @@ mod tests {
     #[test]
     fn the_place_of_who_has_knocked_is_kept_for_a_while() {
         let mut transfers = Transfers::new(5);
+        transfers.line_up(ShardId(0));
         let (shard, to, transfer) = (ShardId(0), ReplicaId(1), KNOCK);
         let knock =
             SnapshotChunk { shard, transfer, to, offset: 0, total: 0, raft: &[], bytes: &[] };
         let answer = transfers.receive(&config(), SENDER, &knock);
         assert_eq!(answer, Some(SnapshotAck { transfer, received: 0 }));
         for _ in 0..KEPT_TICKS {
-            assert!(transfers.arriving().eq([shard]));
+            assert!(transfers.ahead_of(ShardId(1)).eq([shard]));
+            transfers.line_up(ShardId(1));
+            assert_eq!(transfers.ahead_of(shard).count(), 0);
             transfers.tick();
         }
         assert_eq!(transfers.len(), 0);
+    }
+
+    #[test]
+    fn who_was_refused_first_is_first_in_line_while_it_goes_on_asking() {
+        let mut transfers = Transfers::new(5);
+        let [first, second, third] = [7, 3, 5].map(ShardId);
+        [first, second, first].into_iter().for_each(|shard| transfers.line_up(shard));
+        assert_eq!(transfers.ahead_of(first).count(), 0);
+        for _ in 0..KEPT_TICKS {
+            transfers.line_up(second);
+            assert!(transfers.ahead_of(third).eq([first, second]));
+            transfers.tick();
+        }
+        assert!(transfers.ahead_of(third).eq([second]));
     }
 
     const SENDER: Address = Address { node: NodeId(2), core: CoreIndex(0) };
