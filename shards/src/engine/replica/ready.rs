@@ -22,7 +22,7 @@
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Progress, ProgressState, StateRole};
 
-use super::Replica;
+use super::{INFLIGHT_MESSAGES_MAX, Replica};
 use crate::contract::{Lane, Now};
 use crate::defect::{self, Defect};
 use crate::engine::Courier;
@@ -178,6 +178,10 @@ impl Replica {
     fn answer_rounds(&mut self, courier: &mut Courier<'_>) {
         // In front of the answer to a snapshot, each would have the leader probe once more.
         if self.is_provisional || self.applied.0.0 > self.raw.raft.raft_log.persisted {
+            return;
+        }
+        // Each lets the leader send one more append, however full its window is.
+        if self.held_messages.len() >= 2 * INFLIGHT_MESSAGES_MAX {
             return;
         }
         let durable_term = self.durable_term;
