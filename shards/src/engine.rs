@@ -51,7 +51,7 @@ use self::frames::{Items, Message, Messages, RepliesHeader, RequestsHeader};
 use self::homes::{Home, Member, send_formation};
 use self::journal::{Journal, Waiting};
 use self::outbox::Outbox;
-use self::replica::{Persisting, Replica};
+use self::replica::{Persisting, Replica, SpareLogBytes};
 use self::router::{Parked, Router};
 use self::siblings::SiblingReads;
 use self::transfers::Transfers;
@@ -115,6 +115,8 @@ pub struct Core {
     router: Router,
     outbox: Outbox,
     transfers: Transfers,
+    /// As of the last tick.
+    spare_log_bytes: SpareLogBytes,
     refusals: Refusals,
     siblings: SiblingReads,
     counts: ReadCounts,
@@ -192,6 +194,7 @@ impl Core {
                 replica::long_bytes_min(config.stub_bytes_min),
             ),
             transfers: Transfers::new(random.next()),
+            spare_log_bytes: SpareLogBytes::default(),
             refusals: Refusals::new(),
             siblings: SiblingReads::new(config.parked_bytes_max, random.next()),
             counts: ReadCounts::default(),

@@ -172,6 +172,7 @@ impl Courier<'_> {
             replica.report_snapshot(ReplicaId(message.to), false);
             return;
         };
+        replica.note_snapshot_sent(ReplicaId(message.to));
         let mut raft = Vec::new();
         frames::encode_raft(message, &mut raft);
         let store_bytes = replica.store().bytes();

@@ -33,6 +33,7 @@ mod lanes;
 mod office;
 mod pacing;
 mod quarantine;
+mod rationing;
 mod ready;
 mod retention;
 mod salvage;
@@ -62,7 +63,10 @@ pub use self::lanes::long_bytes_min;
 use self::office::{CAUGHT_UP_ENTRIES, SILENT_TICKS_MAX, heartbeat_ticks};
 use self::pacing::Pacing;
 use self::quarantine::Quarantine;
+use self::rationing::Trip;
 pub use self::ready::Persisting;
+use self::retention::LogShare;
+pub use self::retention::SpareLogBytes;
 use self::timekeeping::Timekeeping;
 use self::touching::TOUCHES_PER_TICK;
 use self::waiting::SpareLists;
@@ -136,6 +140,8 @@ pub struct Replica {
     gathered_bytes_max: usize,
     claims: Claims,
     pacing: Pacing,
+    trips: Vec<Trip>,
+    log_share: LogShare,
     /// The first entry that a member lacks who is heard of, as the leader has said last.
     lacked_from: Index,
     /// Bytes of writes that were announced in this turn and not gathered yet.
@@ -344,6 +350,8 @@ impl Replica {
             gathered_bytes_max: GATHERED_BYTES_MAX,
             claims: Claims::new(config.request_deadline),
             pacing: Pacing::new(config.request_deadline),
+            trips: Vec::new(),
+            log_share: LogShare::default(),
             lacked_from: Index(0),
             announced_bytes: 0,
             last_entry_bytes: 0,
@@ -634,6 +642,9 @@ impl Replica {
         let status =
             if is_done { raft::SnapshotStatus::Finish } else { raft::SnapshotStatus::Failure };
         self.raw.report_snapshot(to.0, status);
+        if !is_done {
+            self.note_snapshot_lost(to);
+        }
     }
 
     /// Lets raft-rs send snapshots, or not while all places for them are taken. The store can be
@@ -707,6 +718,7 @@ impl Replica {
         }
         self.tick_standings(courier);
         self.tick_comparison(now.monotonic, courier);
+        self.tick_trips();
         self.compact();
         if self.leads() {
             self.tick_pacing(now.monotonic, courier);
@@ -845,7 +857,9 @@ impl Replica {
             return;
         }
         let transferring = self.raw.raft.lead_transferee.is_some() || self.withholds();
-        while !transferring && self.proposed_bytes < PROPOSED_BYTES_MAX {
+        // The log does not count what is proposed here yet. A stamp needs no room.
+        let end_bytes = self.proposed_bytes.saturating_add(self.unpaced_bytes().max(1));
+        while !transferring && self.proposed_bytes < PROPOSED_BYTES_MAX.min(end_bytes) {
             let next = self.has_commands_to_propose().then(|| self.gathered.pop_front()).flatten();
             let mut gathered = match next {
                 Some(gathered) => gathered,

@@ -11,6 +11,7 @@ use std::rc::Rc;
 
 use super::frames::Message;
 use super::homes::{Home, Member, send_formation};
+use super::replica::SpareLogBytes;
 use super::warming::Warming;
 use super::{ANNOUNCE_TICKS, Core};
 use crate::contract::{Now, Outputs};
@@ -50,16 +51,20 @@ impl Core {
         }
         let inhabited = Rc::clone(&self.inhabited);
         let mut warming = Warming::new(self, inhabited.iter().copied()).with_stores();
+        let (mut spare, mut log_bytes) = (std::mem::take(&mut self.spare_log_bytes), 0);
         for &shard in inhabited.iter() {
             warming.advance(self);
             self.tick_one(now, shard, &avoid, outputs);
             self.tick_formation(shard);
             self.tick_care(now, shard, outputs);
+            log_bytes +=
+                self.replica_mut(shard).map_or(0, |replica| replica.share_log_bytes(&mut spare));
         }
         for ended in self.transfers.tick() {
             self.end_transfer(ended);
         }
         let store_bytes = self.store_bytes();
+        self.spare_log_bytes = SpareLogBytes::of(store_bytes, log_bytes);
         self.pace_scrubbing(store_bytes);
         self.tick_journal(store_bytes, &mut outputs.events);
         self.router.tick(&self.outbox, &mut self.verdicts);

@@ -23,8 +23,9 @@ use shards::ids::{Address, Index, NodeId, ShardId, Term};
 
 /// Bytes that the clients of a seed together can have asked for, somewhat generously.
 const ASKED_BYTES_MAX: usize = 4 << 20;
-/// Bytes of the tails of a core's logs: some mebibytes per shard before they are cut.
-const LOG_BYTES_MAX: usize = 64 << 20;
+/// Bytes of the tails of a core's logs: some mebibytes per shard before they are cut, or a quarter
+/// of the largest stores that are played with.
+const LOG_BYTES_MAX: usize = 72 << 20;
 /// Bytes of records that wait for the disk.
 const UNWRITTEN_BYTES_MAX: usize = 8 << 20;
 /// Rounds of reads that raft-rs keeps: one is under way per shard, and its repetitions.

@@ -9,6 +9,7 @@
 mod backlog;
 mod boot;
 mod busy;
+mod catching_up;
 mod checkers;
 mod claims;
 mod collections;

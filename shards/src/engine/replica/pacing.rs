@@ -12,11 +12,12 @@
 //! caught up (ADR 45).
 //!
 //! What never waits here: reads, unless they follow a write of their connection, and entries
-//! without commands. Nobody waits for a member that gets a snapshot or is silent.
+//! without commands. Nobody waits for a member that is silent, or for its first snapshot. During
+//! a further one the log is [rationed](super::rationing).
 //!
 //! Invariant: while commands are held, each tick looks whether that has to end.
 
-use super::retention::LACKED_BYTES;
+use super::retention::{LACKED_BYTES, last_held};
 use super::{Courier, PROPOSED_BYTES_MAX, Replica};
 use crate::contract::Event;
 use crate::ids::{Nanos, ReplicaId};
@@ -24,9 +25,9 @@ use crate::ids::{Nanos, ReplicaId};
 /// The lowest ceiling (12 MiB).
 const CEILING_BYTES_MIN: usize = LACKED_BYTES / 4 * 3;
 /// How far a higher one is above the log at most: bursts do not wait for a follower that gains.
-const HEADROOM_BYTES: usize = 4 << 20;
+pub(super) const HEADROOM_BYTES: usize = 4 << 20;
 /// How far it is below what can be kept at least: the entry that reaches it may be long.
-const MARGIN_BYTES: usize = 2 << 20;
+pub(super) const MARGIN_BYTES: usize = 2 << 20;
 /// Of so many bytes that a follower takes, one lowers the ceiling and the others make room.
 const GAIN_PARTS: usize = 4;
 /// How old a write may get for a follower, at most, and the part of its time that this may be. It
@@ -34,7 +35,7 @@ const GAIN_PARTS: usize = 4;
 const WAIT_MAX: Nanos = Nanos(200_000_000);
 const DEADLINE_PARTS: u64 = 10;
 /// What a follower has to take for each tick at which it is waited for (8 MiB in a second),
-const DUE_BYTES_PER_TICK: usize = 400 << 10;
+pub(super) const DUE_BYTES_PER_TICK: usize = 400 << 10;
 /// and for how many ticks it may owe that.
 const OWED_TICKS_MAX: usize = 4;
 /// Ticks for which nobody is waited for, the first time and at most (1 s and 64 s).
@@ -46,6 +47,8 @@ const PAUSE_TICKS_MAX: u32 = 64 * PAUSE_TICKS_MIN;
 pub(super) struct Pacing {
     /// `usize::MAX` while nobody is waited for.
     ceiling_bytes: usize,
+    /// The same for the sake of a snapshot.
+    pub rationed_bytes: usize,
     owed_bytes: usize,
     pause_ticks: u32,
     next_pause_ticks: u32,
@@ -59,11 +62,17 @@ impl Pacing {
         let wait_max = WAIT_MAX.0.min(request_deadline.0 / DEADLINE_PARTS);
         Pacing {
             ceiling_bytes: usize::MAX,
+            rationed_bytes: usize::MAX,
             owed_bytes: 0,
             pause_ticks: 0,
             next_pause_ticks: PAUSE_TICKS_MIN,
             left_min: Nanos(request_deadline.0 - wait_max),
         }
+    }
+
+    /// Whether a follower was left behind a short time ago.
+    pub fn is_paused(&self) -> bool {
+        self.pause_ticks > 0
     }
 
     /// Notes that there is nobody to be waited for.
@@ -75,7 +84,7 @@ impl Pacing {
     /// Notes that the log was cut as far as a follower lets it, for whom so much may be kept.
     #[inline]
     pub fn follow(&mut self, before_bytes: usize, log_bytes: usize, kept_bytes_max: usize) {
-        if self.pause_ticks > 0 {
+        if self.is_paused() {
             return;
         }
         let taken_bytes = before_bytes - log_bytes;
@@ -92,10 +101,16 @@ impl Pacing {
         if left > self.left_min && self.owed_bytes <= OWED_TICKS_MAX * DUE_BYTES_PER_TICK {
             return false;
         }
+        self.pause();
+        true
+    }
+
+    /// Has nobody waited for, twice as long as the last time.
+    pub fn pause(&mut self) {
         self.lift();
+        self.rationed_bytes = usize::MAX;
         self.pause_ticks = self.next_pause_ticks;
         self.next_pause_ticks = PAUSE_TICKS_MAX.min(2 * self.pause_ticks);
-        true
     }
 }
 
@@ -103,7 +118,13 @@ impl Replica {
     /// Whether commands have to wait for a follower.
     #[inline]
     pub(super) fn is_paced(&self) -> bool {
-        self.log.bytes() >= self.pacing.ceiling_bytes
+        self.unpaced_bytes() == 0
+    }
+
+    /// How much may be added to the log before they have to.
+    #[inline]
+    pub(super) fn unpaced_bytes(&self) -> usize {
+        self.pacing.ceiling_bytes.min(self.pacing.rationed_bytes).saturating_sub(self.log.bytes())
     }
 
     /// A leader looks whether it has waited enough, and whether all have caught up.
@@ -116,8 +137,10 @@ impl Replica {
         {
             (self.pacing.pause_ticks, self.pacing.next_pause_ticks) = (0, PAUSE_TICKS_MIN);
         }
+        // A ration has just been raised, and may be too little all the same.
+        let has_room = self.gathered_bytes < self.unpaced_bytes();
         // With so much under way it is the majority that is waited for.
-        if !self.is_paced() || self.proposed_bytes >= PROPOSED_BYTES_MAX {
+        if has_room || self.proposed_bytes >= PROPOSED_BYTES_MAX {
             return;
         }
         let deadline = self.gathered.iter().map(|gathered| gathered.waiting.earliest()).min();
@@ -125,8 +148,9 @@ impl Replica {
             && self.pacing.tick_held(Nanos(deadline.0.saturating_sub(now.0)))
         {
             let followers = members().filter(|(id, _)| **id != self.me.0);
-            let fed = followers.filter(|(_, progress)| progress.next_idx > self.log.base().0);
-            if let Some((&id, _)) = fed.min_by_key(|(id, progress)| (progress.matched, **id)) {
+            let served = followers
+                .filter_map(|(&id, progress)| Some((last_held(progress, self.log.base())?, id)));
+            if let Some((_, id)) = served.min() {
                 courier.event(Event::LeftBehind(self.shard, ReplicaId(id).node()));
             }
         }

@@ -3,10 +3,14 @@
 //! A member that needs an entry which its leader has cut away gets a snapshot of the whole shard,
 //! and then needs what was written meanwhile. The larger the shard, the more that is, and the more
 //! a snapshot costs that could have been spared. So the bounds grow with the store (ADR 45).
+//! Snapshots travel one after the other. So a leader that sends one *borrows* what the other logs
+//! of its core leave of their shares, up to the size of its store (ADR 52). A loan is not taken
+//! back while it is needed: the logs of a core come to seven sixteenths of its stores at worst.
 //!
 //! A leader tells its followers from where on it keeps the log for somebody who is heard of, and
-//! they do likewise: whoever leads next commits nothing before that member has caught up. The index
-//! travels in `reject_hint`, for which appends and heartbeats have no other use.
+//! they do likewise, without loans: whoever leads next commits nothing before that member has
+//! caught up. The index travels in `reject_hint`, for which appends and heartbeats have no other
+//! use.
 //!
 //! Nothing here decides what is true: a log that is too short costs a snapshot, and no more.
 //!
@@ -18,6 +22,7 @@ use raft::{Progress, ProgressState};
 
 use super::Replica;
 use super::office::{ABSENT_TICKS_MIN, SILENT_TICKS_MAX};
+use super::pacing::{HEADROOM_BYTES, MARGIN_BYTES};
 use crate::ids::Index;
 
 /// Log bytes kept although nobody is known to lack them. With many shards they are many times this.
@@ -31,9 +36,29 @@ const LACKED_BYTES_ABSENT: usize = 1 << 20;
 /// With a larger store, one for so many that it holds.
 const STORE_SHARE: u64 = 4;
 /// Entries that are kept at most: their list is copied when it grows.
-const LACKED_ENTRIES_MAX: u64 = 250_000;
+pub(super) const LACKED_ENTRIES_MAX: u64 = 250_000;
 /// Log bytes that are freed at once.
 const CUT_BYTES_MAX: usize = 8 << 20;
+
+/// What the leaders on a core may still borrow.
+#[derive(Debug, Default)]
+pub struct SpareLogBytes(usize);
+
+impl SpareLogBytes {
+    /// On a core whose stores have so many bytes, and whose logs have or have borrowed so many.
+    pub fn of(store_bytes: u64, log_bytes: usize) -> Self {
+        SpareLogBytes(((store_bytes / STORE_SHARE) as usize).saturating_sub(log_bytes))
+    }
+}
+
+/// A log's part in those of its core, as of the last tick.
+#[derive(Debug, Default)]
+pub(super) struct LogShare {
+    /// How long it may be thanks to a loan.
+    lent_bytes: usize,
+    /// That, or how long it was.
+    counted_bytes: usize,
+}
 
 /// The last index that the members have who can be served from a leader's log.
 #[derive(Clone, Copy, Debug)]
@@ -46,7 +71,7 @@ struct Holdings {
 }
 
 /// The last index that a member has or is about to have, if the log goes on from there.
-fn last_held(progress: &Progress, base: Index) -> Option<Index> {
+pub(super) fn last_held(progress: &Progress, base: Index) -> Option<Index> {
     match progress.state {
         ProgressState::Snapshot => Some(Index(progress.pending_snapshot)).filter(|at| *at >= base),
         // After a snapshot or an election it has more than is known, and all is kept until it says.
@@ -101,6 +126,28 @@ impl Replica {
         }
     }
 
+    /// Once per tick: borrows what a snapshot may need, or gives back what its member has taken.
+    /// Returns the bytes that its log counts for.
+    pub fn share_log_bytes(&mut self, spare: &mut SpareLogBytes) -> usize {
+        let wanted_bytes = match self.trips.is_empty() {
+            true => 0,
+            false if self.keeps_log_for_snapshot() => self.store.bytes() as usize,
+            // As much as pacing lets it grow.
+            false => self.log.bytes() + HEADROOM_BYTES + MARGIN_BYTES,
+        };
+        let held_bytes = self.log_share.counted_bytes;
+        let lent_bytes = wanted_bytes.min(held_bytes + spare.0);
+        spare.0 -= lent_bytes.saturating_sub(held_bytes);
+        self.log_share = LogShare { lent_bytes, counted_bytes: lent_bytes.max(self.log.bytes()) };
+        self.log_share.counted_bytes
+    }
+
+    /// How long the log may be for members that are heard of.
+    pub(super) fn kept_bytes_max(&self) -> usize {
+        let share_bytes = (self.store.bytes() / STORE_SHARE) as usize;
+        share_bytes.max(self.log_share.lent_bytes).max(LACKED_BYTES)
+    }
+
     /// Cuts away what nobody lacks, and what is too much to be kept for those who do.
     pub(super) fn compact(&mut self) {
         let is_alone = self.raw.raft.prs().iter().len() <= 1;
@@ -118,7 +165,7 @@ impl Replica {
             }
         };
         let share_bytes = (self.store.bytes() / STORE_SHARE) as usize;
-        let kept_bytes_max = share_bytes.max(LACKED_BYTES);
+        let kept_bytes_max = self.kept_bytes_max();
         let too_old = Index(self.applied.0.0.saturating_sub(LACKED_ENTRIES_MAX));
         for (needed, keep_bytes) in [
             (held.by_all.max(too_old), rest_bytes),
@@ -131,5 +178,6 @@ impl Replica {
             true => self.pacing.follow(before_bytes, self.log.bytes(), kept_bytes_max),
             false => self.pacing.lift(),
         }
+        self.pacing.rationed_bytes = self.rationed_bytes();
     }
 }

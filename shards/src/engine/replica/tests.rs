@@ -172,6 +172,108 @@ fn no_change_of_members_from_before_a_snapshot_is_applied_behind_it() {
     assert!(replica.raw.raft.prs().conf().voters().contains(id(3).0));
 }
 
+/// A follower of node 2 whose log is written when a test says so.
+struct Follower {
+    replica: Replica,
+    journal: Journal,
+}
+
+impl Follower {
+    fn new() -> Self {
+        let formation = Formation { epoch: 1, members: vec![id(1), id(2), id(3)] };
+        let replica = Replica::found(&config(), now(), ShardId(0), id(1), formation);
+        Follower { replica, journal: Journal::new(&config(), &Recovered::default()) }
+    }
+
+    /// Is sent an entry and a round of reads in one turn. Says whether it has answered that.
+    fn answers_round(&mut self, term: u64) -> bool {
+        let last = self.replica.log().last();
+        let log_term = self.replica.log().term_at(last).expect("its last").0;
+        let entries = vec![Entry { index: last.0 + 1, term, ..Entry::default() }];
+        let append = message(MessageType::MsgAppend, term);
+        assert!(hear(&mut self.replica, Message { index: last.0, log_term, entries, ..append }));
+        let context = last.0.to_le_bytes().to_vec();
+        let round = message(MessageType::MsgHeartbeat, term);
+        let round = Message { context: context.clone(), entries: vec![], ..round };
+        assert!(hear(&mut self.replica, round));
+        self.end_turn();
+        !self.replica.held_messages.iter().any(|held| held.context == context)
+    }
+
+    fn end_turn(&mut self) {
+        with_courier(|courier| _ = self.replica.end_turn(now(), &mut self.journal, courier));
+    }
+
+    fn persist(&mut self) {
+        while let Some(Waiting::Ready(written)) = self.journal.next_ripe() {
+            with_courier(|courier| self.replica.persisted(written, courier));
+        }
+    }
+}
+
+#[test]
+fn a_round_is_answered_ahead_of_the_log_once_its_term_is_durable() {
+    let mut follower = Follower::new();
+    assert!(!follower.answers_round(2));
+    follower.persist();
+    assert!(follower.answers_round(2));
+    assert!(!follower.answers_round(3));
+}
+
+#[test]
+fn a_round_is_not_answered_ahead_of_a_snapshot() {
+    let mut follower = Follower::new();
+    let mut snapshot = message(MessageType::MsgSnapshot, 1);
+    let metadata = snapshot.mut_snapshot().mut_metadata();
+    (metadata.index, metadata.term) = (10, 1);
+    metadata.mut_conf_state().voters = [1, 2, 3].map(|node| id(node).0).to_vec();
+    let formation = follower.replica.formation().expect("a member").clone();
+    let store = Store::new(StoreSettings::of(&config()));
+    let mut arrived = Some(Arrived { raft: vec![], formation, store });
+    assert!(follower.replica.receive_snapshot(NodeId(2), snapshot, &mut arrived));
+    follower.end_turn();
+    let progress = follower.replica.snapshot_chunk(SnapshotUse::Installation, &mut vec![], 1 << 20);
+    assert_eq!(progress, SnapshotProgress::Done);
+    assert!(!follower.answers_round(1));
+    follower.persist();
+    assert!(follower.answers_round(1));
+}
+
+#[test]
+fn a_round_is_not_answered_ahead_of_a_disk_that_has_stalled() {
+    let mut follower = Follower::new();
+    assert!(follower.answers_round(1));
+    assert!(follower.journal.next_write(vec![], Nanos(0)).is_some());
+    (0..10).for_each(|_| follower.journal.tick(0, config().segment_bytes));
+    assert!(!follower.answers_round(1));
+}
+
+/// raft-rs takes each answer for a place in the window.
+#[test]
+fn rounds_do_not_let_a_leader_send_ever_more_to_a_disk_that_falls_behind() {
+    let mut follower = Follower::new();
+    let answered = (0..1_000).filter(|_| follower.answers_round(1)).count();
+    assert_eq!(answered, 2 * super::INFLIGHT_MESSAGES_MAX);
+}
+
+#[test]
+fn short_entries_behind_a_second_snapshot_are_rationed_by_their_number() {
+    let mut replica = member();
+    replica.raw.raft.become_candidate();
+    replica.raw.raft.become_leader();
+    replica.note_snapshot_sent(id(2));
+    replica.raw.raft.mut_prs().get_mut(id(2).0).expect("a member").matched = 1;
+    replica.applied.0.0 = 2;
+    replica.note_snapshot_sent(id(2));
+    replica.tick_trips();
+    let is_rationed = |index: &u64| {
+        replica.log.append(&mut [Entry { index: *index, term: 2, ..Entry::default() }]);
+        replica.rationed_bytes() <= replica.log.bytes()
+    };
+    let entries = (2..250_000).find(is_rationed).expect("the ration ends");
+    assert!(replica.log.bytes() < 10 << 20, "{entries} entries are rationed by their bytes");
+}
+
 #[test]
 fn nobody_changes_what_a_leader_has_proposed() {
     let mut replica = member();
