@@ -510,14 +510,14 @@ impl Client {
             self.links.iter().filter(|(_, link)| overdue(link)).map(|(token, _)| *token).collect();
         for token in tokens {
             let Some(link) = self.links.get_mut(&token) else { continue };
-            // Where all servers are slow, a read would never be given the time that it takes.
+            // Where all servers are slow, a command would never be given the time that it takes.
             let may_leave = |ticket| {
                 batch.jobs.get(ticket as usize).is_some_and(|job| {
-                    job.command.is_read()
+                    (job.command.is_read() || !link.is_heard())
                         && !matches!(job.latest, Some(Error::ConnectionLost { .. }))
                 })
             };
-            if link.is_heard() && !link.channel.awaited().all(may_leave) {
+            if !link.channel.awaited().all(may_leave) {
                 link.wait_anew(now);
             } else {
                 self.close(token, &LinkState::Lost, batch, now);
@@ -612,12 +612,20 @@ impl Client {
         for token in tokens {
             let Some(mut link) = self.remove_link(token) else { continue };
             let seen = link.is_heard();
+            let connect_deadline = link.connect_deadline();
             for ticket in link.channel.abandon() {
                 let index = ticket as usize;
                 let Some(job) = batch.jobs.get(index) else { continue };
                 let class =
                     if seen { Class::of_unanswered(job.command.is_read()) } else { Class::NotDone };
-                batch.finish(index, Err(Error::DeadlinePassed { class }));
+                let error = match connect_deadline {
+                    Some(_) => {
+                        let source = std::io::ErrorKind::TimedOut.into();
+                        Error::Connect { address: link.address.clone(), source }
+                    }
+                    None => Error::DeadlinePassed { class },
+                };
+                batch.finish(index, Err(error));
             }
         }
     }
