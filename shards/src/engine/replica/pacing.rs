@@ -138,9 +138,9 @@ impl Replica {
             (self.pacing.pause_ticks, self.pacing.next_pause_ticks) = (0, PAUSE_TICKS_MIN);
         }
         // A ration has just been raised, and may be too little all the same.
-        let has_room = self.gathered_bytes < self.unpaced_bytes();
+        let is_rationed = self.log.bytes() + self.gathered_bytes >= self.pacing.rationed_bytes;
         // With so much under way it is the majority that is waited for.
-        if has_room || self.proposed_bytes >= PROPOSED_BYTES_MAX {
+        if !(is_rationed || self.is_paced()) || self.proposed_bytes >= PROPOSED_BYTES_MAX {
             return;
         }
         let deadline = self.gathered.iter().map(|gathered| gathered.waiting.earliest()).min();

@@ -70,7 +70,7 @@ pub(super) struct Trip {
     under_way: Option<UnderWay>,
     /// Of the last one that was stored.
     last: Option<Timing>,
-    /// Whether writes were rationed to the end of that.
+    /// Whether writes were rationed to the end of the last one, stored or not.
     was_rationed: bool,
 }
 
@@ -106,7 +106,9 @@ impl Replica {
     pub(super) fn note_snapshot_lost(&mut self, to: ReplicaId) {
         // It may be the next one, which could not set out.
         self.note_arrivals();
-        self.trips.iter_mut().filter(|trip| trip.to == to).for_each(|trip| trip.under_way = None);
+        for trip in self.trips.iter_mut().filter(|trip| trip.to == to) {
+            trip.was_rationed |= trip.under_way.take().is_some_and(|lost| lost.ration.is_some());
+        }
     }
 
     fn note_arrivals(&mut self) {
@@ -137,6 +139,7 @@ impl Replica {
             under_way.so_far.ticks += 1;
         }
         self.trips = trips;
+        self.pacing.rationed_bytes = self.rationed_bytes();
     }
 
     fn next_ration(&self, under_way: &UnderWay) -> Option<Ration> {

@@ -129,11 +129,12 @@ impl Replica {
     /// Once per tick: borrows what a snapshot may need, or gives back what its member has taken.
     /// Returns the bytes that its log counts for.
     pub fn share_log_bytes(&mut self, spare: &mut SpareLogBytes) -> usize {
+        let store_bytes = || self.store.bytes() as usize;
         let wanted_bytes = match self.trips.is_empty() {
             true => 0,
-            false if self.keeps_log_for_snapshot() => self.store.bytes() as usize,
+            false if self.keeps_log_for_snapshot() => store_bytes(),
             // As much as pacing lets it grow.
-            false => self.log.bytes() + HEADROOM_BYTES + MARGIN_BYTES,
+            false => store_bytes().min(self.log.bytes() + HEADROOM_BYTES + MARGIN_BYTES),
         };
         let held_bytes = self.log_share.counted_bytes;
         let lent_bytes = wanted_bytes.min(held_bytes + spare.0);

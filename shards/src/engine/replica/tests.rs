@@ -256,8 +256,8 @@ fn rounds_do_not_let_a_leader_send_ever_more_to_a_disk_that_falls_behind() {
     assert_eq!(answered, 2 * super::INFLIGHT_MESSAGES_MAX);
 }
 
-#[test]
-fn short_entries_behind_a_second_snapshot_are_rationed_by_their_number() {
+/// A leader whose second snapshot for node 2 has been under way for a tick.
+fn rationing_leader() -> Replica {
     let mut replica = member();
     replica.raw.raft.become_candidate();
     replica.raw.raft.become_leader();
@@ -266,6 +266,22 @@ fn short_entries_behind_a_second_snapshot_are_rationed_by_their_number() {
     replica.applied.0.0 = 2;
     replica.note_snapshot_sent(id(2));
     replica.tick_trips();
+    replica
+}
+
+#[test]
+fn rationing_pauses_when_a_snapshot_for_which_writes_have_waited_is_lost() {
+    let mut replica = rationing_leader();
+    assert!(replica.unpaced_bytes() < 16 << 20);
+    replica.report_snapshot(id(2), false);
+    replica.note_snapshot_sent(id(2));
+    replica.tick_trips();
+    assert_eq!(replica.unpaced_bytes(), usize::MAX);
+}
+
+#[test]
+fn short_entries_behind_a_second_snapshot_are_rationed_by_their_number() {
+    let replica = rationing_leader();
     let is_rationed = |index: &u64| {
         replica.log.append(&mut [Entry { index: *index, term: 2, ..Entry::default() }]);
         replica.rationed_bytes() <= replica.log.bytes()
