@@ -280,6 +280,25 @@ fn rationing_pauses_when_a_snapshot_for_which_writes_have_waited_is_lost() {
 }
 
 #[test]
+fn a_ration_ends_with_its_snapshot_although_the_log_is_too_short_to_be_cut() {
+    let mut replica = rationing_leader();
+    replica.pacing.rationed_bytes = 0;
+    replica.report_snapshot(id(2), false);
+    with_courier(|courier| replica.tick(now(), &[], courier));
+    assert!(!replica.is_paced());
+}
+
+#[test]
+fn a_leader_borrows_no_more_than_its_store_holds_during_a_snapshot_or_behind_it() {
+    let mut replica = rationing_leader();
+    let mut spare = super::SpareLogBytes::of(1 << 30, 0);
+    let store_bytes = replica.store.bytes() as usize;
+    assert_eq!(replica.share_log_bytes(&mut spare), store_bytes);
+    replica.report_snapshot(id(2), false);
+    assert_eq!(replica.share_log_bytes(&mut spare), store_bytes);
+}
+
+#[test]
 fn short_entries_behind_a_second_snapshot_are_rationed_by_their_number() {
     let replica = rationing_leader();
     let is_rationed = |index: &u64| {
