@@ -973,6 +973,8 @@ impl Replica {
     fn stop(&mut self, reason: String, courier: &mut Courier<'_>) {
         courier.event(Event::ReplicaStopped(self.shard, reason.clone()));
         self.stopped = Some(reason);
+        // No tick would end them, and the loan that goes with them.
+        self.trips.clear();
         self.abandon(courier);
     }
 

@@ -45,7 +45,7 @@ impl World {
             placement: self.placement.clone(),
             shard_bytes_max: options.shard_bytes_max,
             eviction: options.eviction,
-            value_bytes_max: 1 << 16,
+            value_bytes_max: options.value_bytes_max,
             durability: options.durability,
             reads: options.reads,
             log: LogIdentity { cluster: 7, node, layout, core },

@@ -53,6 +53,22 @@ fn a_leader_that_sends_a_snapshot_borrows_what_the_other_logs_of_its_core_do_not
 }
 
 #[test]
+fn a_loan_lasts_while_a_node_lacks_much_that_was_all_written_just_now() {
+    let mut play = Play::with(Options { shards: 4, value_bytes_max: 1 << 20, ..quiet() }, 4 * 64);
+    play.is_first_hot = true;
+    play.lengthen_values(4);
+    play.stage.world.network.bytes_per_second = Some(1_024 * MEBIBYTE);
+    play.write(Load::Rate(256), 300 * MILLI);
+    wipe(&mut play, 512);
+    // Until its silence is noticed, writes would wait for the member that it was.
+    play.write(Load::Rate(0), 150 * MILLI);
+    let outcome = play.write(Load::Rate(256), 2 * SECOND);
+    assert_eq!((outcome.snapshots, outcome.errors), (4, 0));
+    assert!(outcome.log_bytes > 40 * MEBIBYTE, "{} bytes needed no loan", outcome.log_bytes);
+    assert!(play.write(Load::Rate(256), 100 * MILLI).log_bytes < 8 * MEBIBYTE);
+}
+
+#[test]
 fn a_leader_borrows_no_more_than_a_quarter_of_what_its_core_holds() {
     let mut play = Play::with(Options { shards: 2, ..quiet() }, 2 * 64);
     play.is_first_hot = true;

@@ -36,6 +36,8 @@ pub enum Load {
 pub struct Outcome {
     /// How long each write took that was acknowledged.
     latencies: Vec<u64>,
+    /// The bytes of their values.
+    bytes: u64,
     /// Writes that failed.
     pub errors: u64,
     /// Snapshots that were restored.
@@ -47,7 +49,7 @@ pub struct Outcome {
 impl Outcome {
     /// How much was acknowledged.
     pub fn mebibytes(&self) -> u64 {
-        self.latencies.len() as u64 / VALUES_PER_MEBIBYTE
+        self.bytes / MEBIBYTE
     }
 
     /// How many of those writes took longer.
@@ -66,6 +68,8 @@ pub struct Play {
     writes_transactions: bool,
     /// Whether they write to the first shard only.
     pub is_first_hot: bool,
+    /// What they write.
+    value: Vec<u8>,
     keys: u32,
     sequence: u32,
     sent_at: BTreeMap<u32, u64>,
@@ -102,6 +106,7 @@ impl Play {
             door: 1,
             writes_transactions: false,
             is_first_hot: false,
+            value: VALUE.to_vec(),
             keys,
             sequence: 0,
             sent_at: BTreeMap::new(),
@@ -116,6 +121,12 @@ impl Play {
     /// Lets the links to node 3 carry so much in a second.
     pub fn slow_down(&mut self, mebibytes: u64) {
         self.stage.world.network.slow_nodes.insert(NodeId(3), mebibytes * MEBIBYTE);
+    }
+
+    /// Lets clients write values so many times as long to that part of the keys.
+    pub fn lengthen_values(&mut self, times: u32) {
+        self.value = VALUE.repeat(times as usize);
+        self.keys /= times;
     }
 
     fn log_bytes(&self, node: u16) -> u64 {
@@ -138,8 +149,8 @@ impl Play {
             let due = match load {
                 Load::Writers(count) => count.saturating_sub(self.sent_at.len()) as u64,
                 Load::Rate(mebibytes) => {
-                    let all = (self.stage.world.now - began) * mebibytes * VALUES_PER_MEBIBYTE;
-                    all / SECOND - u64::from(self.sequence - first)
+                    let all = (self.stage.world.now - began) * mebibytes * MEBIBYTE;
+                    all / self.value.len() as u64 / SECOND - u64::from(self.sequence - first)
                 }
             };
             (0..due).for_each(|_| self.send());
@@ -155,6 +166,7 @@ impl Play {
             let longest = (1..=3).map(|node| self.log_bytes(node)).max().unwrap_or(0);
             outcome.log_bytes = outcome.log_bytes.max(longest);
         }
+        outcome.bytes = (outcome.latencies.len() * self.value.len()) as u64;
         outcome.snapshots = self.stage.world.checkers.restores - snapshots;
         outcome
     }
@@ -162,7 +174,7 @@ impl Play {
     fn send(&mut self) {
         self.sequence += 1;
         let (condition, expiry) = (SetCondition::Always, Expiry::Never);
-        let value = if self.writes_transactions { &VALUE[..VALUE.len() / 16] } else { VALUE };
+        let value = if self.writes_transactions { &VALUE[..VALUE.len() / 16] } else { &self.value };
         let operation = Operation::Set { value, flags: 0, condition, expiry, return_old: false };
         let shards = u32::from(self.stage.world.placement.shards());
         let number = self.sequence * if self.is_first_hot { shards } else { 1 };

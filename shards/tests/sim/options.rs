@@ -141,6 +141,8 @@ pub struct Options {
     pub scrub_pass_min: u64,
     /// Bytes that may wait for leaders.
     pub parked_bytes_max: usize,
+    /// The longest value.
+    pub value_bytes_max: usize,
     /// Bytes of heavy writes that a core may always have under way to a leader.
     pub window_bytes_min: usize,
     /// How long faults go on.
@@ -246,6 +248,7 @@ impl Options {
                 SCRUB_PASS_MIN.0,
             ]),
             parked_bytes_max: *random.pick(&[2 << 10, 1 << 20, 1 << 20]),
+            value_bytes_max: 1 << 16,
             window_bytes_min: *Random::stream(seed, "windows").pick(&[1, 32 << 10, 1 << 20]),
             faults_last,
             delay_min: *random.pick(&[20, 100, 100, 500]) * MICRO,

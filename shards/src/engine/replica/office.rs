@@ -240,6 +240,7 @@ impl Replica {
                 *ticks = (*ticks).min(SILENT_TICKS_MAX + 1);
             }
             self.joins.clear();
+            self.pacing.forgive();
             courier.event(Event::BecameLeader(self.shard, term));
         }
     }

@@ -9,7 +9,7 @@
 //!
 //! Here a follower is *left behind* as soon as it costs much: when a write has become too old for
 //! it, or when it takes too little. Nobody waits for it then, for a time that doubles until it has
-//! caught up (ADR 45).
+//! caught up or the leader takes office anew (ADR 45).
 //!
 //! What never waits here: reads, unless they follow a write of their connection, and entries
 //! without commands. Nobody waits for a member that is silent, or for its first snapshot. During
@@ -105,6 +105,11 @@ impl Pacing {
         true
     }
 
+    /// Forgets that anybody was left behind.
+    pub fn forgive(&mut self) {
+        (self.pause_ticks, self.next_pause_ticks) = (0, PAUSE_TICKS_MIN);
+    }
+
     /// Has nobody waited for, twice as long as the last time.
     pub fn pause(&mut self) {
         self.lift();
@@ -135,7 +140,7 @@ impl Replica {
             && self.log.bytes() < HEADROOM_BYTES
             && members().all(|(&id, _)| id == self.me.0 || self.keeps_up(id))
         {
-            (self.pacing.pause_ticks, self.pacing.next_pause_ticks) = (0, PAUSE_TICKS_MIN);
+            self.pacing.forgive();
         }
         // A ration has just been raised, and may be too little all the same.
         let is_rationed = self.log.bytes() + self.gathered_bytes >= self.pacing.rationed_bytes;

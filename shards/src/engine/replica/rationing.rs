@@ -10,7 +10,7 @@
 //! This only says how long the log may be. Who waits for that, and when the waiting pauses, is the
 //! business of [pacing](super::pacing). Behind a pause, what room is left is spread over the rest.
 //!
-//! Invariant: a member has one trip at most, and none once it keeps up.
+//! Invariant: a member has one trip at most, and none once it keeps up without a loan.
 
 use super::Replica;
 use super::pacing::{DUE_BYTES_PER_TICK, HEADROOM_BYTES, MARGIN_BYTES};
@@ -132,7 +132,9 @@ impl Replica {
         trips.retain(|trip| {
             let is_member = self.raw.raft.prs().get(trip.to.0).is_some();
             let is_there = Some(trip.term) == office && is_member && self.is_heard(trip.to.0);
-            is_there && (trip.under_way.is_some() || !self.keeps_up(trip.to.0))
+            // Who keeps up lacks nothing that is old, but what is new may be much.
+            let lacks_much = || !self.keeps_up(trip.to.0) || self.needs_loan_for(trip.to.0);
+            is_there && (trip.under_way.is_some() || lacks_much())
         });
         for under_way in trips.iter_mut().filter_map(|trip| trip.under_way.as_mut()) {
             under_way.ration = self.next_ration(under_way);

@@ -14,7 +14,7 @@
 //!
 //! Nothing here decides what is true: a log that is too short costs a snapshot, and no more.
 //!
-//! The hot path: [`Replica::note_lacked`] for each pass of a leader, and [`Replica::compact`] after
+//! The hot path: [`Replica::note_lacked`] whenever a leader sends, and [`Replica::compact`] after
 //! applying. Neither may do more than look at each member once.
 
 use raft::eraftpb::{Message, MessageType};
@@ -145,8 +145,22 @@ impl Replica {
 
     /// How long the log may be for members that are heard of.
     pub(super) fn kept_bytes_max(&self) -> usize {
-        let share_bytes = (self.store.bytes() / STORE_SHARE) as usize;
-        share_bytes.max(self.log_share.lent_bytes).max(LACKED_BYTES)
+        self.own_bytes_max().max(self.log_share.lent_bytes)
+    }
+
+    /// The same without a loan.
+    fn own_bytes_max(&self) -> usize {
+        ((self.store.bytes() / STORE_SHARE) as usize).max(LACKED_BYTES)
+    }
+
+    /// Whether the log has a loan without which pacing could let it become too long, and this
+    /// member lacks most of it.
+    pub(super) fn needs_loan_for(&self, id: u64) -> bool {
+        let own_bytes = self.own_bytes_max();
+        let is_slowest = |member: &Progress| member.matched <= self.held_by_members().by_all.0;
+        self.log_share.lent_bytes > own_bytes
+            && self.log.bytes() + HEADROOM_BYTES + MARGIN_BYTES > own_bytes
+            && self.raw.raft.prs().get(id).is_some_and(is_slowest)
     }
 
     /// Cuts away what nobody lacks, and what is too much to be kept for those who do.

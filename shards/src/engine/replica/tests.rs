@@ -299,6 +299,24 @@ fn a_leader_borrows_no_more_than_its_store_holds_during_a_snapshot_or_behind_it(
 }
 
 #[test]
+fn a_leader_that_has_stopped_gives_its_loan_back() {
+    let mut replica = rationing_leader();
+    with_courier(|courier| replica.stop("for a test".to_owned(), courier));
+    let mut spare = super::SpareLogBytes::of(1 << 30, 0);
+    assert!(replica.trips.is_empty() && replica.share_log_bytes(&mut spare) == 0);
+}
+
+#[test]
+fn a_new_office_begins_without_the_pause_of_the_last() {
+    let mut replica = member();
+    replica.pacing.pause();
+    replica.raw.raft.become_candidate();
+    replica.raw.raft.become_leader();
+    with_courier(|courier| replica.note_office(courier));
+    assert!(!replica.pacing.is_paused());
+}
+
+#[test]
 fn short_entries_behind_a_second_snapshot_are_rationed_by_their_number() {
     let replica = rationing_leader();
     let is_rationed = |index: &u64| {
