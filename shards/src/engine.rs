@@ -51,6 +51,7 @@ use self::frames::{Items, Message, Messages, RepliesHeader, RequestsHeader};
 use self::homes::{Home, Member, send_formation};
 use self::journal::{Journal, Waiting};
 use self::outbox::Outbox;
+use self::raft_messages::Plain;
 use self::replica::{Persisting, Replica, SpareLogBytes};
 use self::router::{Parked, Router};
 use self::siblings::SiblingReads;
@@ -437,8 +438,10 @@ impl Core {
             let Ok(message) = message else { return };
             match message {
                 Message::Raft(shard, raft) => {
-                    let message = frames::decode_append(raft, holder);
-                    self.take_raft(now, from.node, shard, message, outputs);
+                    if !self.take_in_step(from.node, shard, raft) {
+                        let message = frames::decode_append(raft, holder);
+                        self.take_raft(now, from.node, shard, message, outputs);
+                    }
                 }
                 Message::Requests(header, items) if siblings::is_for_replica(header.batch) => {
                     self.reads_asked += 1;
@@ -496,6 +499,19 @@ impl Core {
                 }
             }
         }
+    }
+
+    /// Takes a Raft message the short way, if it is of members in step. Returns whether it was.
+    #[inline]
+    fn take_in_step(&mut self, from: NodeId, shard: ShardId, bytes: &[u8]) -> bool {
+        let Some((replica, message)) = self.replica_mut(shard).zip(Plain::read(bytes)) else {
+            return false;
+        };
+        let is_taken = replica.receive_in_step(from, &message);
+        if is_taken && (!replica.leads() || replica.has_ready()) {
+            self.mark_dirty(shard);
+        }
+        is_taken
     }
 
     /// Runs another core's requests, or says that this replica does not lead.

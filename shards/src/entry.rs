@@ -96,10 +96,12 @@ impl EntryBuilder {
         Self::default()
     }
 
-    /// A builder that has room for so many bytes as soon as it has a command, or for as much as
-    /// it keeps in reserve.
-    pub fn with_reserve(bytes: usize) -> Self {
-        EntryBuilder { reserved: bytes.min(RESERVED_BYTES_MAX), ..Self::default() }
+    /// A builder in the memory of `buffer`. If that is too little for its first command, it makes
+    /// room for so many bytes, or for as much as it keeps in reserve.
+    pub fn with_reserve(mut buffer: Vec<u8>, bytes: usize) -> Self {
+        buffer.clear();
+        let reserved = bytes.min(RESERVED_BYTES_MAX);
+        EntryBuilder { bytes: buffer.into(), reserved, ..Self::default() }
     }
 
     /// A builder with one write, encoded where it stays, and with room for what comes behind it.

@@ -284,6 +284,12 @@ impl RaftLog {
         bytes_min > 0 && data.len() >= bytes_min
     }
 
+    /// Whether raft-rs may be given this data as it is: it needs no stub, and looks like none.
+    #[inline]
+    pub fn is_seen_whole(&self, data: &[u8]) -> bool {
+        !self.is_long(data) && data != STUB
+    }
+
     /// Term, vote and commit index.
     pub fn hard_state(&self) -> HardState {
         self.inner.state.borrow().hard_state.clone()

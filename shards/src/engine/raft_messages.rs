@@ -129,6 +129,126 @@ fn encode_entry_head(entry: &Entry, data_len: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(&head);
 }
 
+/// A message in the encoding of this module, with its context and entries where they came.
+#[derive(Clone, Copy, Debug)]
+pub struct Plain<'a> {
+    /// The number of a `MessageType`, or of none.
+    pub msg_type: i32,
+    pub reject: bool,
+    pub to: u64,
+    pub from: u64,
+    pub term: u64,
+    pub log_term: u64,
+    pub index: u64,
+    pub commit: u64,
+    pub reject_hint: u64,
+    context: &'a [u8],
+    /// Not looked at yet.
+    entries: &'a [u8],
+}
+
+/// An entry of such a message.
+#[derive(Clone, Copy, Debug)]
+pub struct PlainEntry<'a> {
+    /// The number of an `EntryType`, or of none.
+    pub entry_type: i32,
+    pub term: u64,
+    pub data: &'a [u8],
+}
+
+impl<'a> PlainEntry<'a> {
+    /// The first entry of `bytes`, and what is behind it.
+    #[inline]
+    fn split(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
+        let (&entry_type, behind) = bytes.split_first()?;
+        let (term, behind) = behind.split_first_chunk()?;
+        let (length, behind) = behind.split_first_chunk()?;
+        let (data, behind) = behind.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        let (entry_type, term) = (i32::from(entry_type), u64::from_le_bytes(*term));
+        Some((PlainEntry { entry_type, term, data }, behind))
+    }
+
+    /// A copy for raft-rs, to stand at `index`.
+    #[inline]
+    pub fn to_entry(self, index: u64) -> Entry {
+        let PlainEntry { entry_type, term, data } = self;
+        Entry { entry_type, term, index, data: data.to_vec(), ..Entry::default() }
+    }
+}
+
+impl<'a> Plain<'a> {
+    /// Reads what is in front of the entries. `None` for a message in raft-rs' own encoding, too.
+    #[inline]
+    pub fn read(bytes: &'a [u8]) -> Option<Self> {
+        let (&[first, given], mut rest) = bytes.split_first_chunk()?;
+        if first == PROTOBUF {
+            return None;
+        }
+        let mut fields = [0; FIELDS];
+        for (place, field) in fields.iter_mut().enumerate() {
+            if given >> place & 1 == 1 {
+                let value;
+                (value, rest) = rest.split_first_chunk()?;
+                *field = u64::from_le_bytes(*value);
+            }
+        }
+        let (context, entries) = match given & CONTEXT {
+            0 => (&[][..], rest),
+            _ => {
+                let (&length, behind) = rest.split_first()?;
+                behind.split_at_checked(usize::from(length))?
+            }
+        };
+        let [to, from, term, log_term, index, commit, reject_hint] = fields;
+        let (msg_type, reject) = (i32::from(first & !REJECTION), first & REJECTION != 0);
+        Some(Plain {
+            msg_type,
+            reject,
+            to,
+            from,
+            term,
+            log_term,
+            index,
+            commit,
+            reject_hint,
+            context,
+            entries,
+        })
+    }
+
+    /// Whether anything follows the context.
+    pub fn has_entries(&self) -> bool {
+        !self.entries.is_empty()
+    }
+
+    /// The entry, if there is exactly one and it is whole.
+    #[inline]
+    pub fn only_entry(&self) -> Option<PlainEntry<'a>> {
+        let (entry, behind) = PlainEntry::split(self.entries)?;
+        behind.is_empty().then_some(entry)
+    }
+
+    /// See [`decode_append`].
+    fn to_message(self, holder: Option<&Bytes>) -> Option<(Message, Bytes)> {
+        let (entries, last_data) = decode_entries(self.index, self.entries, holder)?;
+        let message = Message {
+            msg_type: self.msg_type,
+            reject: self.reject,
+            entries,
+            to: self.to,
+            from: self.from,
+            term: self.term,
+            log_term: self.log_term,
+            index: self.index,
+            commit: self.commit,
+            reject_hint: self.reject_hint,
+            context: self.context.to_vec(),
+            ..Message::default()
+        };
+        Some((message, last_data))
+    }
+}
+
 /// Decodes a message.
 pub fn decode_raft(bytes: &[u8]) -> Option<Message> {
     decode_append(bytes, None).map(|(message, _)| message)
@@ -137,43 +257,10 @@ pub fn decode_raft(bytes: &[u8]) -> Option<Message> {
 /// Decodes a message that lies in `holder`, if that may be kept. If there is little more in it than
 /// the data of the last entry, that is not copied: it is returned apart, and the entry has none.
 pub fn decode_append(bytes: &[u8], holder: Option<&Bytes>) -> Option<(Message, Bytes)> {
-    let (&first, rest) = bytes.split_first()?;
-    if first == PROTOBUF {
-        return Message::decode(rest).ok().map(|message| (message, Bytes::new()));
+    match bytes.split_first()? {
+        (&PROTOBUF, rest) => Message::decode(rest).ok().map(|message| (message, Bytes::new())),
+        _ => Plain::read(bytes)?.to_message(holder),
     }
-    let (&given, mut rest) = rest.split_first()?;
-    let mut fields = [0; FIELDS];
-    for (place, field) in fields.iter_mut().enumerate() {
-        if given >> place & 1 == 1 {
-            let value;
-            (value, rest) = rest.split_first_chunk()?;
-            *field = u64::from_le_bytes(*value);
-        }
-    }
-    let mut context = Vec::new();
-    if given & CONTEXT != 0 {
-        let (&length, behind) = rest.split_first()?;
-        let (bytes, behind) = behind.split_at_checked(usize::from(length))?;
-        context.extend_from_slice(bytes);
-        rest = behind;
-    }
-    let [to, from, term, log_term, index, commit, reject_hint] = fields;
-    let (entries, last_data) = decode_entries(index, rest, holder)?;
-    let message = Message {
-        msg_type: i32::from(first & !REJECTION),
-        reject: first & REJECTION != 0,
-        entries,
-        to,
-        from,
-        term,
-        log_term,
-        index,
-        commit,
-        reject_hint,
-        context,
-        ..Message::default()
-    };
-    Some((message, last_data))
 }
 
 /// The entries that follow `index`, and the last one's data if it was not copied.
@@ -185,30 +272,21 @@ fn decode_entries(
     let mut entries = Vec::new();
     let mut last_data = Bytes::new();
     let mut indices = indices_after(index);
-    while let Some((&entry_type, behind)) = rest.split_first() {
-        let (term, behind) = behind.split_first_chunk()?;
-        let (length, behind) = behind.split_first_chunk()?;
-        let length = u32::from_le_bytes(*length) as usize;
-        let (mut data, behind) = behind.split_at_checked(length)?;
+    while !rest.is_empty() {
+        let mut entry;
+        (entry, rest) = PlainEntry::split(rest)?;
         if entries.is_empty() {
             // Nearly all messages have one, and a vector's own choice would be room for four.
             entries.reserve_exact(1);
         }
         if let Some(holder) = holder
-            && behind.is_empty()
-            && i32::from(entry_type) == EntryType::EntryNormal as i32
-            && holder.len() - data.len() <= data.len() / SPARE_SHARE
+            && rest.is_empty()
+            && entry.entry_type == EntryType::EntryNormal as i32
+            && holder.len() - entry.data.len() <= entry.data.len() / SPARE_SHARE
         {
-            last_data = holder.slice_ref(std::mem::take(&mut data));
+            last_data = holder.slice_ref(std::mem::take(&mut entry.data));
         }
-        entries.push(Entry {
-            entry_type: i32::from(entry_type),
-            term: u64::from_le_bytes(*term),
-            index: indices.next()?,
-            data: data.to_vec(),
-            ..Entry::default()
-        });
-        rest = behind;
+        entries.push(entry.to_entry(indices.next()?));
     }
     Some((entries, last_data))
 }

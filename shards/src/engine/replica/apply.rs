@@ -266,7 +266,7 @@ impl Replica {
             let lookup = reads_ahead.next_read(&self.store);
             self.run_read(lookup, reader.stamp(), &parcel, None, courier);
         }
-        self.spare_lists.keep(own.waiting);
+        self.spares.keep_list(own.waiting);
         // Where more keys are due, or above the limit, than one entry removes, the next goes on.
         self.removal_wanted |= self.store.is_above_limit()
             || self.store.next_due().is_some_and(|due| due <= self.store.stamp());

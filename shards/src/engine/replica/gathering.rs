@@ -2,8 +2,9 @@
 //!
 //! Commands are gathered in the order in which they come, into entries as full as entries may be;
 //! when they are proposed is the business of the turn. Gathering a command copies it, and in steady
-//! state allocates nothing: every entry begins with more memory than the last one needed, and
-//! lists of who waits are used again. A long write comes as an entry, and is not copied.
+//! state allocates nothing: an entry begins in the buffer of a short one before it, or with more
+//! memory than the last one needed, and lists of who waits are used again. A long write comes as an
+//! entry, and is not copied.
 //!
 //! Writes of kilobytes are [announced](Replica::announce), so that their entry has the right size
 //! from the start. One that is too small is copied to grow, and one that is too large is copied so
@@ -16,6 +17,41 @@ use crate::entry::{ENTRY_BYTES_MAX, EntryBuilder, EntryReader};
 use crate::ids::{Index, Nanos, Term};
 use crate::reply::Status;
 use crate::store::Opening;
+
+/// Lists of who waits whose memory a replica keeps.
+const SPARE_LISTS_MAX: usize = 2;
+/// A list with room for more commands is not kept,
+const SPARE_COMMANDS_MAX: usize = 256;
+/// nor the buffer of an entry with room for more bytes: its commands share the cost of a new one.
+const SPARE_BYTES_MAX: usize = 2 << 10;
+
+/// Memory for later entries: that of earlier ones, bounded, since every replica has some.
+#[derive(Debug, Default)]
+pub(super) struct Spares {
+    lists: Vec<Waiting>,
+    buffer: Vec<u8>,
+}
+
+impl Spares {
+    /// An empty list.
+    fn take_list(&mut self) -> Waiting {
+        self.lists.pop().unwrap_or_default()
+    }
+
+    /// Keeps the memory of a list that is not needed any more.
+    pub fn keep_list(&mut self, list: Waiting) {
+        if self.lists.len() < SPARE_LISTS_MAX {
+            self.lists.extend(list.emptied(SPARE_COMMANDS_MAX));
+        }
+    }
+
+    /// Keeps the buffer of an entry that the log has a copy of.
+    pub fn keep_buffer(&mut self, buffer: Vec<u8>) {
+        if buffer.capacity() <= SPARE_BYTES_MAX {
+            self.buffer = buffer;
+        }
+    }
+}
 
 /// Commands gathered for an entry.
 #[derive(Debug, Default)]
@@ -124,10 +160,11 @@ impl Replica {
             if self.gathered.back().is_some_and(is_early) {
                 self.announced_bytes = 0;
             }
+            let buffer = std::mem::take(&mut self.spares.buffer);
             self.gathered.push_back(Gathered {
                 // With exactly as much, every second entry would be copied to grow.
-                builder: EntryBuilder::with_reserve(self.last_entry_bytes / 2 * 3),
-                waiting: self.spare_lists.take(),
+                builder: EntryBuilder::with_reserve(buffer, self.last_entry_bytes / 2 * 3),
+                waiting: self.spares.take_list(),
                 ..Gathered::default()
             });
         }
@@ -153,7 +190,7 @@ impl Replica {
     ) {
         self.gathered_bytes += builder.bytes_len();
         self.announced_bytes = 0;
-        let mut waiting = self.spare_lists.take();
+        let mut waiting = self.spares.take_list();
         waiting.push(origin, deadline);
         let riders = Riders::default();
         self.gathered.push_back(Gathered { builder, waiting, riders, bars_reads: ordered });

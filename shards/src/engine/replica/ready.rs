@@ -4,7 +4,7 @@
 //! All of it is taken from where raft-rs keeps it. `RawNode::ready` would say the same with a copy
 //! of every new entry and of every committed one, and a proposal through `RawNode::propose` is
 //! copied for each follower. Where an entry has one command, that costs as much as the command
-//! does. Elections, the matching of logs and the commit index are raft-rs' alone.
+//! does. Elections, conflicts between logs and what a majority has are raft-rs' alone.
 //!
 //! Invariants (Ongaro, *Consensus: Bridging Theory and Practice*, 3.8 and 10.2.1):
 //! - A leader's messages leave at once, if its term is durable. Those of every other role wait
@@ -52,7 +52,7 @@ pub struct Persisting {
 }
 
 /// Whether all that a follower needs next is the entry at `index`, and it may be sent one.
-fn is_in_step(progress: &Progress, index: u64) -> bool {
+pub(super) fn is_in_step(progress: &Progress, index: u64) -> bool {
     progress.state == ProgressState::Replicate
         && progress.next_idx == index
         && progress.pending_request_snapshot == raft::INVALID_INDEX
@@ -83,13 +83,16 @@ impl Replica {
     /// If raft-rs drops it, which it does for a leader that was removed or hands over. The caller
     /// has checked for both, and no limit of raft-rs' own is set.
     pub(super) fn propose(&mut self, data: Vec<u8>) {
-        let entry = Entry { data, ..Entry::default() };
+        let mut entry = Entry { data, ..Entry::default() };
         let raft = &mut self.raw.raft;
         let is_alone = self.gathered.is_empty() && raft.raft_log.unstable.entries.is_empty();
         self.has_unsent_proposal = is_alone && !is_stub(&entry);
-        let is_taken = match self.has_unsent_proposal {
-            true => raft.append_entry(&mut [entry]),
-            false => self.raw.propose(Vec::new(), entry.data).is_ok(),
+        let is_taken = if self.has_unsent_proposal {
+            let is_taken = raft.append_entry(std::slice::from_mut(&mut entry));
+            self.spares.keep_buffer(entry.data);
+            is_taken
+        } else {
+            self.raw.propose(Vec::new(), entry.data).is_ok()
         };
         assert!(is_taken, "a leader's proposal was dropped");
     }
@@ -122,7 +125,7 @@ impl Replica {
             // An only voter has asked nobody. After a crash it would lead this term once more, and
             // a learner would keep the entries of the first time. Heartbeats make up for these.
             self.raw.raft.msgs.clear();
-        } else if leads {
+        } else if leads && (has_proposal || !self.raw.raft.msgs.is_empty()) {
             self.note_lacked();
             self.send_messages(courier);
             if has_proposal {

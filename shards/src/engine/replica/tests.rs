@@ -22,11 +22,11 @@ use crate::transaction::{CLAIM, RELEASE, without_effect};
 use crate::wal::Recovered;
 use crate::wal::tests::config;
 
-fn id(node: u16) -> ReplicaId {
+pub(super) fn id(node: u16) -> ReplicaId {
     ReplicaId::new(NodeId(node), 1)
 }
 
-fn now() -> Now {
+pub(super) fn now() -> Now {
     Now { monotonic: Nanos(1), wall: Millis(1) }
 }
 
@@ -52,7 +52,7 @@ fn hear(replica: &mut Replica, message: Message) -> bool {
 }
 
 /// Does something whose messages and answers go nowhere.
-fn with_courier(work: impl FnOnce(&mut Courier<'_>)) {
+pub(super) fn with_courier(work: impl FnOnce(&mut Courier<'_>)) {
     let own = Address { node: NodeId(1), core: CoreIndex(0) };
     work(&mut Courier {
         outbox: &mut Outbox::new(own, 1, config().placement, 1 << 20),
@@ -436,4 +436,14 @@ fn there_is_room_for_the_release_of_a_claim_however_much_waits_for_it() {
         let outcomes = [CLAIM, RELEASE, RELEASE].map(|key| submit(&mut replica, key));
         assert_eq!(outcomes, [Err(Status::Overloaded), Ok(()), Err(Status::Overloaded)]);
     }
+}
+
+#[test]
+fn an_append_that_names_term_zero_for_something_behind_the_log_is_refused() {
+    let mut append = Message { index: 5, log_term: 0, ..message(MessageType::MsgAppend, 1) };
+    append.entries[0].index = 6;
+    assert!(!hear(&mut member(), append));
+    let mut append = Message { commit: 2, ..message(MessageType::MsgAppend, 1) };
+    append.entries[0].term = 0;
+    assert!(!hear(&mut member(), append));
 }

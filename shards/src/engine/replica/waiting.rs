@@ -23,33 +23,14 @@ impl Default for Waiting {
     }
 }
 
-/// Entries' lists whose memory a replica keeps for later ones.
-const SPARES_MAX: usize = 2;
-/// A list with room for more commands is not kept.
-const SPARE_COMMANDS_MAX: usize = 256;
-
-/// Memory for the lists of later entries: those of earlier ones, bounded, since every replica has
-/// some.
-#[derive(Debug, Default)]
-pub(super) struct SpareLists(Vec<Waiting>);
-
-impl SpareLists {
-    /// An empty list.
-    pub(super) fn take(&mut self) -> Waiting {
-        self.0.pop().unwrap_or_default()
-    }
-
-    /// Keeps the memory of a list that is not needed any more.
-    pub(super) fn keep(&mut self, mut list: Waiting) {
-        if self.0.len() < SPARES_MAX && list.origins.capacity() <= SPARE_COMMANDS_MAX {
-            list.origins.clear();
-            list.earliest = Nanos(u64::MAX);
-            self.0.push(list);
-        }
-    }
-}
-
 impl Waiting {
+    /// The memory of this list for another, unless it has room for more than so many commands.
+    pub(super) fn emptied(mut self, commands_max: usize) -> Option<Waiting> {
+        self.origins.clear();
+        self.earliest = Nanos(u64::MAX);
+        (self.origins.capacity() <= commands_max).then_some(self)
+    }
+
     /// Adds the origin of the next command.
     pub(super) fn push(&mut self, origin: Origin, deadline: Nanos) {
         self.origins.push((Some(origin), deadline));
