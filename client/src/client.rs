@@ -615,15 +615,17 @@ impl Client {
             let connect_deadline = link.connect_deadline();
             for ticket in link.channel.abandon() {
                 let index = ticket as usize;
-                let Some(job) = batch.jobs.get(index) else { continue };
+                let Some(job) = batch.jobs.get_mut(index) else { continue };
                 let class =
                     if seen { Class::of_unanswered(job.command.is_read()) } else { Class::NotDone };
-                let error = match connect_deadline {
-                    Some(_) => {
+                let error = match (connect_deadline, job.latest.take()) {
+                    // An attempt that has failed says more than one that is cut short.
+                    (Some(_), Some(failed @ Error::Connect { .. })) => failed,
+                    (Some(_), _) => {
                         let source = std::io::ErrorKind::TimedOut.into();
                         Error::Connect { address: link.address.clone(), source }
                     }
-                    None => Error::DeadlinePassed { class },
+                    (None, _) => Error::DeadlinePassed { class },
                 };
                 batch.finish(index, Err(error));
             }

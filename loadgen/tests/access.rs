@@ -126,3 +126,21 @@ fn a_server_that_cannot_be_trusted_gets_no_request() {
     }
     assert_eq!(refused.load(Ordering::Relaxed), 0);
 }
+
+#[test]
+fn why_a_server_is_not_trusted_is_told_although_the_deadline_cuts_a_later_attempt_short() {
+    let ((own, _), (_, trusted)) = (certificate(), certificate());
+    let has_answered = AtomicBool::new(false);
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    // The server keeps a handle of each connection, so that later ones stay open and silent.
+    let server = Server::conversing(listener, move |stream| {
+        if !has_answered.swap(true, Ordering::Relaxed) {
+            let session = ServerConnection::new(Arc::clone(&own)).expect("a session");
+            converse(StreamOwned::new(session, stream), &|_| Act::Say(Vec::new()));
+        }
+    });
+    let access = Access { encryption: Some(trusted), ..Access::default() };
+    let options = Options { access, ..options(&server, Mode::Resp) };
+    let error = run(options, &mut |_| {}).expect_err("no run");
+    assert!(error.to_string().contains("certificate"), "{error}");
+}
