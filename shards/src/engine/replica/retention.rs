@@ -196,3 +196,26 @@ impl Replica {
         self.pacing.rationed_bytes = self.rationed_bytes();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use raft::eraftpb::Entry;
+
+    use super::super::tests::{id, member};
+    use super::*;
+
+    #[test]
+    fn a_loan_is_not_kept_for_a_member_that_has_caught_up_while_another_lags() {
+        let mut leader = member();
+        leader.raw.raft.become_candidate();
+        leader.raw.raft.become_leader();
+        let data = vec![7; LACKED_BYTES];
+        leader.log.append(&mut [Entry { index: 2, term: 2, data, ..Entry::default() }]);
+        leader.raw.raft.raft_log.committed = 2;
+        leader.log_share.lent_bytes = 2 * LACKED_BYTES;
+        for (node, matched) in [(2, 2), (3, 1)] {
+            leader.raw.raft.mut_prs().get_mut(id(node).0).expect("a member").matched = matched;
+        }
+        assert_eq!([2, 3].map(|node| leader.needs_loan_for(id(node).0)), [false, true]);
+    }
+}

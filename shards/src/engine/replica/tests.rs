@@ -31,7 +31,7 @@ pub(super) fn now() -> Now {
 }
 
 /// A member of a shard in its first term, to which node 2 may say something.
-fn member() -> Replica {
+pub(super) fn member() -> Replica {
     let config = CoreConfig { durability: Durability::Memory, stub_bytes_min: 100, ..config() };
     let formation = Formation { epoch: 1, members: vec![id(1), id(2), id(3)] };
     Replica::found(&config, now(), ShardId(0), id(1), formation)

@@ -204,3 +204,15 @@ fn the_short_way_leaves_a_replica_as_raft_rs_would() {
     }
     assert!(taken.iter().all(|&taken| taken > 4_000), "appends and answers: {taken:?}");
 }
+
+#[test]
+fn an_entry_is_not_matched_with_a_log_that_a_snapshot_is_about_to_replace() {
+    let mut replica = Member::new(Durability::Memory, false).replica;
+    replica.raw.raft.become_follower(2, id(2).0);
+    receive_snapshot(&mut replica);
+    replica.log.append(&mut [entry(2, 1, 1)]);
+    let append = Message { log_term: 1, ..usual_message(&replica, &mut SplitMix(0)) };
+    let mut bytes = Vec::new();
+    encode_raft(&append, &mut bytes);
+    assert!(!replica.receive_in_step(NodeId(2), &Plain::read(&bytes).expect("a plain one")));
+}
