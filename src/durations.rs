@@ -36,7 +36,8 @@ const fn bounds() -> [u64; BOUNDS] {
 pub struct Durations {
     /// By the bound it belongs to; the last is for those beyond all bounds.
     counts: [u64; BOUNDS + 1],
-    sum_ns: u64,
+    /// With a thousand requests under way, 64 bits would last for seven months.
+    sum_ns: u128,
     max_ns: u64,
     /// The last duration, and where it was counted.
     last: (u64, usize),
@@ -56,7 +57,7 @@ impl Durations {
             self.last = (ns, BOUNDS_NS.partition_point(|&bound| bound < ns));
         }
         self.counts[self.last.1] += 1;
-        self.sum_ns = self.sum_ns.saturating_add(ns);
+        self.sum_ns += u128::from(ns);
         self.max_ns = self.max_ns.max(ns);
     }
 
@@ -66,7 +67,7 @@ impl Durations {
     }
 
     /// What all took together, in nanoseconds.
-    pub fn sum_ns(&self) -> u64 {
+    pub fn sum_ns(&self) -> u128 {
         self.sum_ns
     }
 
@@ -120,6 +121,7 @@ mod tests {
         assert_eq!(at(6_000_000), Some(3));
         assert_eq!(at(10_000_000_000), Some(3), "what exceeds all bounds is in the count alone");
         assert_eq!((times.count(), times.max_ns()), (4, u64::MAX));
+        assert_eq!(times.sum_ns(), u128::from(u64::MAX) + 10_000_001);
     }
 
     #[test]

@@ -362,7 +362,7 @@ fn core_view(report: &CoreReport, worst: Worst) -> CoreView {
         replicas: shards.iter().filter(|status| status.role != Role::Outside).count() as u64,
         leaders: shards.iter().filter(|status| status.role == Role::Leader).count() as u64,
         turns: turn_times.count(),
-        busy_us: turn_times.sum_ns() / 1_000,
+        busy_us: (turn_times.sum_ns() / 1_000) as u64,
         turn_p50_us: quantile_us(500_000),
         turn_p99_us: quantile_us(990_000),
         turn_p999_us: quantile_us(999_000),

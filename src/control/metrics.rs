@@ -275,7 +275,8 @@ fn is_told(bound_ns: u64) -> bool {
 }
 
 /// Nanoseconds as seconds, exactly.
-fn seconds(ns: u64) -> String {
+fn seconds(ns: impl Into<u128>) -> String {
+    let ns: u128 = ns.into();
     let text = format!("{}.{:09}", ns / 1_000_000_000, ns % 1_000_000_000);
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
