@@ -160,6 +160,7 @@ pub(super) fn add_program(
         keys: keys.iter().map(|key| key.to_vec()).collect(),
         version: execution.settings.version,
         began: execution.context.now.monotonic,
+        number: execution.context.scripts.next_number(),
     };
     if !execution.context.scripts.add(shard, job) {
         return execution.error(TOO_MANY);

@@ -142,6 +142,8 @@ pub struct Job {
     pub version: Version,
     /// When the request came.
     pub began: Nanos,
+    /// From [`Rounds::next_number`]. The places of replies begin anew, and tell no order for ever.
+    pub number: u64,
 }
 
 /// A script that is done.
@@ -215,9 +217,11 @@ pub struct Rounds {
     due: VecDeque<ShardId>,
     wishes: Vec<Wish>,
     finished: Vec<Finished>,
-    /// The scripts that are not done, by their origin, and the messages of those that are done and
-    /// stand behind one.
-    unpublished: BTreeMap<(u32, u32), Option<Vec<Call>>>,
+    /// Scripts that were taken in so far.
+    added: u64,
+    /// The scripts that are not done, by their connection and number, and the messages of those
+    /// that are done and stand behind one.
+    unpublished: BTreeMap<(u32, u64), Option<Vec<Call>>>,
     /// What may be published now.
     published: Vec<Call>,
     waiting: usize,
@@ -225,6 +229,11 @@ pub struct Rounds {
 }
 
 impl Rounds {
+    /// The number of the script that is added next.
+    pub fn next_number(&self) -> u64 {
+        self.added
+    }
+
     /// Takes a script in. False if too much waits already.
     pub fn add(&mut self, shard: ShardId, job: Job) -> bool {
         if self.waiting >= WAITING_MAX || self.waiting_bytes >= WAITING_BYTES_MAX {
@@ -232,7 +241,8 @@ impl Rounds {
         }
         self.waiting += 1;
         self.waiting_bytes += job.request.len();
-        self.unpublished.insert(job.origin, None);
+        self.added += 1;
+        self.unpublished.insert((job.origin.0, job.number), None);
         let line = self.lines.entry(shard).or_default();
         line.waiting.push_back(job);
         if matches!(line.phase, Phase::Idle) && line.waiting.len() == 1 {
@@ -395,8 +405,8 @@ impl Rounds {
         self.waiting -= 1;
         self.waiting_bytes = self.waiting_bytes - job.request.len() + bytes(&calls);
         self.finished.push(Finished { origin: job.origin, reply });
-        self.unpublished.insert(job.origin, Some(calls));
-        let of_connection = (job.origin.0, 0)..=(job.origin.0, u32::MAX);
+        self.unpublished.insert((job.origin.0, job.number), Some(calls));
+        let of_connection = (job.origin.0, 0)..=(job.origin.0, u64::MAX);
         while let Some((&first, Some(_))) = self.unpublished.range(of_connection.clone()).next() {
             let calls = self.unpublished.remove(&first).flatten().unwrap_or_default();
             self.waiting_bytes -= bytes(&calls);

@@ -126,6 +126,18 @@ fn sequence_numbers_wrap_round() {
 }
 
 #[test]
+fn messages_of_scripts_keep_their_order_where_sequence_numbers_wrap_round() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.command("HELLO 3");
+    rig.command("SUBSCRIBE c");
+    rig.session.connection.replies.start_at(u32::MAX);
+    let script = |word| format!("EVAL \"redis.call('PUBLISH', 'c', '{word}')\" 1 k\r\n");
+    let output = rig.exchange(["first", "second"].map(script).concat().as_bytes());
+    let output = String::from_utf8_lossy(&output);
+    assert!(output.contains("first") && output.find("first") < output.find("second"), "{output}");
+}
+
+#[test]
 fn replies_that_nobody_waits_for_are_ignored() {
     let mut rig = Rig::new(PortKind::AnyCore);
     rig.feed(b"GET a\r\nMGET a b\r\nGET c\r\n");
