@@ -255,7 +255,7 @@ pub const SETTINGS: &[Setting] = &[
         "shed_after",
         "DURATION",
         "0s",
-        "A connection that has sent more than a full core could take for this long, such as 250ms, \
+        "A connection that has sent more than could be taken for this long, such as 250ms, \
          is refused until it has caught up. For clients that do not slow down; 0s holds them back \
          instead, as bulk loads expect",
     ),

@@ -33,7 +33,7 @@ use super::corks::CORKED_BYTES_MAX;
 use super::handshakes::Party;
 use super::held_input::{HeldInput, Source};
 use super::linger::linger;
-use super::shares::Standing;
+use super::shares::{SHARE_BYTES, Standing};
 use super::shedding::Shedding;
 use super::signal::Signal;
 use super::state::{Congestion, Lent};
@@ -98,6 +98,9 @@ pub struct Client {
     /// What has waited on the socket since it was last queued.
     backlog: Backlog,
     shedding: Shedding,
+    /// Whether it has stopped at its own limit of requests in flight, with more on its socket. Only
+    /// where connections are shed.
+    was_at_limit: bool,
     /// Its right to a larger socket, once it was shed.
     widened: Option<Rc<()>>,
     /// Requests that are not on the socket any more, if there are any.
@@ -169,6 +172,7 @@ impl Client {
             standing: Standing::default(),
             backlog: Backlog::default(),
             shedding: Shedding::Even,
+            was_at_limit: false,
             widened: None,
             held: None,
             is_holding: false,
@@ -486,7 +490,7 @@ impl Client {
             return Next::Close;
         }
         let facts = lent.context.facts;
-        let has_queued = self.standing == Standing::Called;
+        let has_queued = self.standing == Standing::Called || self.was_at_limit;
         // The other half of its time is for carrying it out.
         let is_late = self.backlog.age(now) > facts.request_deadline.0 / 2;
         let is_shed = self.shedding.refuses(now, facts.shed_after, has_queued);
@@ -518,7 +522,24 @@ impl Client {
             _ => self.standing,
         };
         self.note_wait(next, now);
+        if facts.shed_after.0 > 0 {
+            self.note_limit(next, now);
+        }
         next
+    }
+
+    /// Notes whether the connection falls behind by its own limit: a few that many callers share
+    /// never fill a core.
+    fn note_limit(&mut self, next: Next, now: Nanos) {
+        if !self.session.is_at_limit() || self.session.waits_for_client() {
+            self.was_at_limit &= matches!(next, Next::Again | Next::Share);
+            return;
+        }
+        self.was_at_limit = self.stream.unread_bytes() > 0;
+        match self.was_at_limit {
+            true => self.shedding.fall_behind(now),
+            false => self.shedding = Shedding::Even,
+        }
     }
 
     /// Notes what it means for the age of its input that the connection waits for `next`.
@@ -604,6 +625,10 @@ impl Client {
         let has_share = self.standing == Standing::Called || !self.input.is_empty();
         let room_bytes = match self.shedding {
             Shedding::Refusing(_) => SCRATCH_BYTES,
+            // A socket that holds less than is asked for would seem empty each time.
+            _ if self.was_at_limit => {
+                lent.shares.room_bytes(has_share, lent.context.requests).min(SHARE_BYTES)
+            }
             _ => lent.shares.room_bytes(has_share, lent.context.requests),
         };
         let commands = lent.context.counters.commands;

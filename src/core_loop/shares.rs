@@ -31,7 +31,7 @@ const UNDER_WAY_BYTES_MAX: usize = 8 << 20;
 /// How many connections of the queue one turn calls,
 const CALLS_PER_TURN: usize = 16;
 /// and how many bytes each of them may bring.
-const SHARE_BYTES: usize = 16 << 10;
+pub const SHARE_BYTES: usize = 16 << 10;
 /// How many bytes a connection may bring to a full core without having queued.
 const SMALL_BYTES: usize = 1 << 10;
 

@@ -15,7 +15,7 @@ use shards::ids::Nanos;
 /// How a connection has kept up with its client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Shedding {
-    /// It has not had to queue since its socket was last empty.
+    /// It has not had to queue, or to stop at its own limit, since its socket was last empty.
     #[default]
     Even,
     /// It first had to then.
@@ -25,7 +25,7 @@ pub enum Shedding {
 }
 
 impl Shedding {
-    /// The connection has to queue.
+    /// The connection has to queue, or to stop.
     pub fn fall_behind(&mut self, now: Nanos) {
         if *self == Shedding::Even {
             *self = Shedding::Behind(now);
@@ -33,7 +33,8 @@ impl Shedding {
     }
 
     /// Whether what is received next is refused. That begins only with a connection that
-    /// `has_queued` just now, so never on a core that keeps up. `after` is zero for never.
+    /// `has_queued` or stopped just now, so never with one that keeps up. `after` is zero for
+    /// never.
     #[inline]
     pub fn refuses(&mut self, now: Nanos, after: Nanos, has_queued: bool) -> bool {
         let is_long_ago = |since: Nanos| after.0 > 0 && now.0.saturating_sub(since.0) >= after.0;

@@ -3,6 +3,7 @@
 mod corks;
 mod handshakes;
 mod links;
+mod shedding;
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpStream};
@@ -797,45 +798,6 @@ fn a_request_for_more_than_a_turn_hands_out_is_not_told_to_try_again() {
     exchange(&mut stream, &set("k", &"v".repeat(1 << 20)), b"+OK\r\n");
     let request = format!("*{}\r\n$4\r\nMGET\r\n{}", TIMES + 1, "$1\r\nk\r\n".repeat(TIMES));
     exchange(&mut stream, request.as_bytes(), b"-ERR too much ");
-}
-
-#[test]
-fn who_stays_behind_is_refused_until_he_has_caught_up_and_is_served_then() {
-    let test = || async {
-        let shared = Plan::single().assemble().shared;
-        shared.state.borrow_mut().facts.shed_after = Nanos(1_000_000_000);
-        let mut heavy: Vec<_> = (0..12).map(|_| open_by_hand(&shared)).collect();
-        for (id, far) in &mut heavy {
-            far.write_all(&[get("a"), set("b", "v")].concat().repeat(1_000)).expect("written");
-            while shared.read_client(*id) == Next::Again {}
-        }
-        let (last, far) = &mut heavy[11];
-        let gathered = || shared.state.borrow().batch.requests().len();
-        let (before, mut state) = (gathered(), shared.state.borrow_mut());
-        // The clock is not read again while the core is busy. Nothing is late by its deadline yet.
-        state.now.monotonic.0 += 1_000_000_000;
-        let client = state.clients.get_mut(*last).expect("it is open");
-        let accepted = client.in_flight() as usize;
-        assert!(client.take_share(), "it had to queue");
-        drop(state);
-        let stream = shared.state.borrow().clients.get(*last).expect("it is open").stream();
-        while shared.read_client(*last) == Next::Again {}
-        assert_eq!(gathered(), before, "it was to be refused");
-        assert!(stream.receive_buffer_bytes() >= 1 << 20, "its queue is to show");
-        wait_until("all is answered", || {
-            shared.state.borrow_mut().turn(&mut FollowUps::default());
-            shared.read_client(*last) == Next::Readable
-        });
-        assert_eq!(shared.state.borrow().counters.late_commands as usize, 2_000 - accepted);
-        let before = gathered();
-        far.write_all(&get("k")).expect("written");
-        wait_until("its next request is taken", || {
-            shared.read_client(*last);
-            gathered() > before
-        });
-    };
-    let settings = ExecutorSettings { name: "by-hand".to_owned(), cpu: None };
-    start_executor(&settings, test).expect("an executor").join().expect("the test holds");
 }
 
 #[test]

@@ -234,14 +234,19 @@ impl Connection {
         self.phase == Phase::Open && self.replies.buffered_bytes() >= OUTPUT_HIGH_WATER_BYTES
     }
 
+    /// Whether it has as many requests in flight as a connection may have.
+    pub fn is_at_limit(&self) -> bool {
+        self.replies.slots_len() >= REQUESTS_IN_FLIGHT_MAX
+            || self.replies.outstanding() >= REQUESTS_IN_FLIGHT_MAX as u32
+    }
+
     /// Whether another request may be taken now.
     pub fn wants_input(&self) -> bool {
         self.phase == Phase::Open
             && self.errand.is_none()
             && self.pipelined.as_ref().is_none_or(|pipelined| pipelined.has_room())
             && !self.is_barred_by(self.barrier)
-            && self.replies.slots_len() < REQUESTS_IN_FLIGHT_MAX
-            && self.replies.outstanding() < REQUESTS_IN_FLIGHT_MAX as u32
+            && !self.is_at_limit()
             && self.replies.buffered_bytes() < OUTPUT_HIGH_WATER_BYTES
             && self.replies.has_room_for_questions()
             && !self.replies.is_catching_up()

@@ -301,6 +301,11 @@ impl Session {
         }
     }
 
+    /// Whether it has as many requests in flight as a connection may have.
+    pub fn is_at_limit(&self) -> bool {
+        self.connection.is_at_limit()
+    }
+
     /// Whether requests would be taken if the client took replies.
     pub fn waits_for_client(&self) -> bool {
         self.connection.waits_for_client()

@@ -1,0 +1,96 @@
+//! Who is refused where `shed_after` is set, and who is not.
+
+use std::io::Write;
+
+use shards::ids::Nanos;
+
+use super::{Plan, get, open_by_hand, set, wait_until};
+use crate::core_loop::client::Next;
+use crate::core_loop::turn::FollowUps;
+use crate::net::runtime::{ExecutorSettings, start_executor};
+
+#[test]
+fn who_stays_behind_is_refused_until_he_has_caught_up_and_is_served_then() {
+    let test = || async {
+        let shared = Plan::single().assemble().shared;
+        shared.state.borrow_mut().facts.shed_after = Nanos(1_000_000_000);
+        let mut heavy: Vec<_> = (0..12).map(|_| open_by_hand(&shared)).collect();
+        for (id, far) in &mut heavy {
+            far.write_all(&[get("a"), set("b", "v")].concat().repeat(1_000)).expect("written");
+            while shared.read_client(*id) == Next::Again {}
+        }
+        let (last, far) = &mut heavy[11];
+        let gathered = || shared.state.borrow().batch.requests().len();
+        let (before, mut state) = (gathered(), shared.state.borrow_mut());
+        // The clock is not read again while the core is busy. Nothing is late by its deadline yet.
+        state.now.monotonic.0 += 1_000_000_000;
+        let client = state.clients.get_mut(*last).expect("it is open");
+        let accepted = client.in_flight() as usize;
+        assert!(client.take_share(), "it had to queue");
+        drop(state);
+        let stream = shared.state.borrow().clients.get(*last).expect("it is open").stream();
+        while shared.read_client(*last) == Next::Again {}
+        assert_eq!(gathered(), before, "it was to be refused");
+        assert!(stream.receive_buffer_bytes() >= 1 << 20, "its queue is to show");
+        wait_until("all is answered", || {
+            shared.state.borrow_mut().turn(&mut FollowUps::default());
+            shared.read_client(*last) == Next::Readable
+        });
+        assert_eq!(shared.state.borrow().counters.late_commands as usize, 2_000 - accepted);
+        let before = gathered();
+        far.write_all(&get("k")).expect("written");
+        wait_until("its next request is taken", || {
+            shared.read_client(*last);
+            gathered() > before
+        });
+    };
+    let settings = ExecutorSettings { name: "by-hand".to_owned(), cpu: None };
+    start_executor(&settings, test).expect("an executor").join().expect("the test holds");
+}
+
+/// One connection keeps `ahead` more requests sent than are taken, until it has sent `all`. It has
+/// ten turns, two of which seem to last longer than `shed_after`. Returns how many were refused.
+fn refused_of_one_that_is_ahead_by(ahead: usize, all: usize) -> u64 {
+    const TURN: Nanos = Nanos(1_000_000_000);
+    let test = move || async move {
+        let shared = Plan::single().assemble().shared;
+        shared.state.borrow_mut().facts.shed_after = Nanos(TURN.0 * 3 / 2);
+        let (id, mut far) = open_by_hand(&shared);
+        let stream = shared.state.borrow().clients.get(id).expect("it is open").stream();
+        stream.widen(1 << 20);
+        let began = shared.state.borrow().now.monotonic;
+        let mut sent = 0;
+        for turn in 0..10 {
+            let taken = shared.state.borrow().session_counters.commands as usize;
+            let due = all.min(taken + ahead) - sent;
+            let bytes = get("key").repeat(due);
+            let unread_bytes = stream.unread_bytes() + bytes.len();
+            far.write_all(&bytes).expect("written");
+            wait_until("it has arrived", || stream.unread_bytes() >= unread_bytes);
+            sent += due;
+            // The clock is not read again while the core is busy.
+            shared.state.borrow_mut().begin_input();
+            shared.state.borrow_mut().now.monotonic = Nanos(began.0 + turn * TURN.0);
+            while shared.read_client(id) == Next::Again {}
+            wait_until("it is answered", || {
+                let mut state = shared.state.borrow_mut();
+                state.turn(&mut FollowUps::default());
+                state.clients.get(id).is_some_and(|client| client.in_flight() == 0)
+            });
+        }
+        shared.state.borrow().counters.late_commands
+    };
+    let settings = ExecutorSettings { name: "by-hand".to_owned(), cpu: None };
+    start_executor(&settings, test).expect("an executor").join().expect("the test holds")
+}
+
+#[test]
+fn one_connection_that_stays_behind_is_refused_although_it_does_not_fill_the_core() {
+    assert!(refused_of_one_that_is_ahead_by(5_000, usize::MAX) > 0);
+}
+
+#[test]
+fn one_connection_whose_socket_is_emptied_again_and_again_is_not_refused() {
+    assert_eq!(refused_of_one_that_is_ahead_by(1_200, usize::MAX), 0);
+    assert_eq!(refused_of_one_that_is_ahead_by(5_000, 5_000), 0, "all was received at once");
+}
