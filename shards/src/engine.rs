@@ -868,9 +868,12 @@ impl Core {
         // What others said may be newer or older; this replica's own view is told in any case,
         // since the cores without a replica hear of most changes from here only.
         let is_untold = view != home.told;
-        home.told = view;
+        let former = std::mem::replace(&mut home.told, view);
         if is_untold {
             self.tell(shard, view, leads);
+            if former.leader == Some(self.own.node) {
+                self.end_transfers_of(shard);
+            }
         }
         if self.router.observe_own(shard, view) || is_untold {
             self.publish(shard, outputs);

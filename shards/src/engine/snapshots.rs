@@ -112,6 +112,15 @@ impl Core {
         self.mark_dirty(ended.shard);
     }
 
+    /// An office has ended. Its snapshot would be ignored, and its receiver does not refuse it if
+    /// the same node is elected again.
+    #[cold]
+    pub(super) fn end_transfers_of(&mut self, shard: ShardId) {
+        for ended in self.transfers.interrupt(shard) {
+            self.end_transfer(ended);
+        }
+    }
+
     pub(super) fn pump_transfers(&mut self) {
         let homes = &mut self.homes;
         let ended =

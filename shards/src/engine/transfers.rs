@@ -360,7 +360,7 @@ impl Transfers {
         self.give_up(|transfer| transfer.address == address)
     }
 
-    /// The store of a shard is needed for something else; returns the transfer that was reading it.
+    /// The store of a shard is to be read no further; returns the transfer that was reading it.
     pub fn interrupt(&mut self, shard: ShardId) -> Vec<Ended> {
         self.give_up(|transfer| transfer.shard == shard && !transfer.is_read)
     }

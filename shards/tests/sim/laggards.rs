@@ -331,6 +331,28 @@ fn the_snapshot_of_a_former_leader_ends_none_of_the_present_one() {
 }
 
 #[test]
+fn a_leader_that_is_elected_again_does_not_finish_the_snapshot_of_its_former_office() {
+    let mut play = Play::new(Durability::Memory, 64);
+    play.stage.world.crash(NodeId(3), Loss::Everything);
+    play.stage.pass(50 * MILLI).expect("no violation");
+    play.slow_down(16);
+    play.stage.world.boot(NodeId(3));
+    let is_sending =
+        |stage: &Stage| stage.world.seat(at(1)).is_some_and(|seat| seat.core.held().transfers > 0);
+    assert_eq!(play.stage.pass_until(5 * SECOND, is_sending), Ok(true));
+    // Node 2 lacks an entry then, and cannot be elected.
+    play.stage.block(&[1], &[2]);
+    play.write(Load::Writers(1), MILLI);
+    assert_eq!(play.stage.pass_until(SECOND, |stage| !stage.leads(1)), Ok(true));
+    play.stage.world.cut((at(1), at(2)), true, MILLI);
+    play.stage.world.heal();
+    play.slow_down(16);
+    assert_eq!(play.stage.pass_until(2 * SECOND, |stage| stage.leads(1)), Ok(true));
+    let is_restored = |stage: &Stage| stage.world.checkers.restores == 1;
+    assert_eq!(play.stage.pass_until(5 * SECOND, is_restored), Ok(true), "one takes four seconds");
+}
+
+#[test]
 fn a_node_that_has_lost_everything_votes_again_although_clients_keep_it_at_a_distance() {
     let mut play = Play::new(Durability::Memory, 8);
     play.writes_transactions = true;
