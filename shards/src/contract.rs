@@ -52,7 +52,7 @@ pub enum ReadMode {
 
 /// Log entries that are shorter are cheaper to copy a few times than to keep in two places.
 pub const STUB_BYTES_MIN: usize = 16 << 10;
-/// The least window for heavy writes: as much as the longest value that travels whole.
+/// The least window in a small cluster: as much as the longest value that travels whole.
 pub const WINDOW_BYTES_MIN: usize = 1 << 20;
 /// Default of [`CoreConfig::scrub_pass_min`]: 5 s.
 pub const SCRUB_PASS_MIN: Nanos = Nanos(5_000_000_000);
@@ -104,8 +104,9 @@ pub struct CoreConfig {
     /// most half. As many of one shard may wait for a window, and eight times that of all shards.
     /// Default 64 MiB.
     pub parked_bytes_max: usize,
-    /// Bytes of heavy writes that this core may have under way to a leader however long they take;
-    /// at least one. Writes are heavy from a 512th of it on. Default [`WINDOW_BYTES_MIN`].
+    /// Bytes of requests of one kind that this core may have under way to a leader however long
+    /// they take; at least one. Of writes it is less in a cluster of more than 16 cores.
+    /// Writes are heavy from a 512th of it on. Default [`WINDOW_BYTES_MIN`].
     pub window_bytes_min: usize,
     /// Random seed: from the operating system in production, fixed in the simulator.
     pub seed: u64,

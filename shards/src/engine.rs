@@ -290,7 +290,8 @@ impl Core {
             }
             let shard = request.shard;
             assert!(self.router.has(shard), "a request for shard {shard}, which does not exist");
-            if self.admission.concerns(shard, batch.command_bytes(&request).len())
+            let command_bytes = batch.command_bytes(&request).len();
+            if self.admission.concerns(shard, command_bytes, self.router.held_bytes())
                 && !self.admit(&request, batch, deadline, outputs)
             {
                 continue;

@@ -71,7 +71,7 @@ pub struct CoreCounters {
     pub wrong_passwords: u64,
     /// Commands refused since they had waited on their socket for too long.
     pub late_commands: u64,
-    /// Commands that waited because the way to their leader was full of heavy writes.
+    /// Commands that waited because the way to their leader was full.
     pub delayed_commands: u64,
     /// Times that writes have ceased to wait for a follower.
     pub followers_left_behind: u64,

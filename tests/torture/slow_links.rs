@@ -207,20 +207,56 @@ fn write_and_verify(number: usize, node: SocketAddr, outcomes: &Outcomes, stop: 
     }
 }
 
+/// Sends deep pipelines of writes that are not heavy, to a key that `node` leads.
+fn load(number: usize, node: SocketAddr, outcomes: &Outcomes, stop: &AtomicBool) {
+    const DEPTH: usize = 500;
+    let connection = wire::connect(node, ANSWER_DEADLINE).expect("the node takes connections");
+    let mut connection = Resp::over(connection);
+    let mut keys = (0..).map(|attempt| format!("loaded:{number}:{attempt}").into_bytes());
+    let is_led = |key: &Vec<u8>| connection.call(&[b"GET", key]).expect("an answer") == Value::Nil;
+    let key = keys.find(is_led).expect("it leads some");
+    let pipeline = Resp::encode(&[b"SET", &key, &[7; 1_000]]).repeat(DEPTH);
+    while !stop.load(Ordering::Relaxed) {
+        connection.send(&pipeline).expect("the connection holds");
+        for _ in 0..DEPTH {
+            let count = match connection.receive().expect("an answer") {
+                answer if answer.is_ok() => &outcomes.acknowledged,
+                answer if answer.error().starts_with("UNKNOWN") => &outcomes.unknown,
+                _ => &outcomes.refused,
+            };
+            count.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+}
+
 #[test]
 fn of_more_than_the_links_carry_a_part_is_stored_and_the_rest_is_not_done() {
+    // Their values take the links twice as long as a request may.
+    overrun(LINK_BYTES_PER_SECOND, 240, write_and_verify);
+}
+
+#[test]
+fn of_more_light_writes_than_the_links_carry_a_part_is_stored_and_the_rest_is_not_done() {
+    // So does what fills a core.
+    overrun(2 << 20, 60, load);
+}
+
+fn overrun(
+    link_bytes_per_second: u64,
+    clients: usize,
+    write: fn(usize, SocketAddr, &Outcomes, &AtomicBool),
+) {
     let _turn = crate::turn();
     let cluster = start();
     await_rest(&cluster);
     for (from, to) in pairs(3) {
-        cluster.proxy.set(from, to, Rule::Throttle(LINK_BYTES_PER_SECOND));
+        cluster.proxy.set(from, to, Rule::Throttle(link_bytes_per_second));
     }
     let (outcomes, stop) = (&Outcomes::default(), &AtomicBool::new(false));
     let [acknowledged, refused, unknown] = std::thread::scope(|scope| {
-        // Their values take the links twice as long as a request may.
-        for number in 0..240 {
+        for number in 0..clients {
             let node = cluster.socket(1 + number as u16 % 3, CORE_PORT);
-            scope.spawn(move || write_and_verify(number, node, outcomes, stop));
+            scope.spawn(move || write(number, node, outcomes, stop));
         }
         // Nobody knows of the overload before deadlines have been missed.
         pause(SPAN / 2);

@@ -1,26 +1,34 @@
-//! Heavy writes wait where they came in until the way to their leader has room.
+//! Requests wait where they came in until the way to their leader has room.
 //!
 //! What is forwarded or proposed cannot be called back. If more is sent than links or disks carry
-//! within a deadline, they carry nothing but writes that nobody waits for any more, and every write
-//! ends as unknown. So a core has a [`Window`] for each leader, its own node included. A write of
-//! kilobytes that does not fit waits here, where it can still be refused as not done. What its
+//! within a deadline, they carry nothing but requests that nobody waits for any more, and every
+//! write ends as unknown. So a core has [`Window`]s for each leader, its own node included. A
+//! request that does not fit waits here, where it can still be refused as not done. What its
 //! connection asks of the same shard afterwards waits behind it; all other requests pass.
+//!
+//! Writes of kilobytes always need room. Other requests do only while their leader is *watched*,
+//! since it takes time to count them: for a while after a tick has found one late, or one has had
+//! to wait. Writes also do whenever this core has forwarded much (ADR 54).
+//!
+//! A leader refuses what it has no memory for, however fast it is. So no core forwards more of a
+//! kind to a shard than its *credit*, which is its equal share of that memory, but for requests
+//! that have waited for half of their time: others may have no use for theirs.
 //!
 //! A request may wait for nearly all of its time, so that it outlasts a disk that stands still, or
 //! an election. Once a leader's writes have missed their deadlines it is *overrun*, and those are
 //! refused whose time would not do for carrying them out. First parts of values are served after
 //! everything else then, or many values would be begun and none finished.
 //!
-//! What it does not do: count light writes, which the driver bounds by their number, or reads.
-//!
 //! The hot path, per request: [`Admission::concerns`], and a look into a map for each reply while
-//! heavy writes are under way. Nothing else must be done for light requests.
+//! counted ones are under way. Nothing else must be done for light requests.
 //!
 //! Invariants:
-//! - A connection's requests to a shard leave in the order in which they came.
+//! - A connection's requests to a shard leave in the order in which they came, stale reads aside.
+//!   None of them is in an earlier line than one before it.
 //! - Each line that is not empty is in `heads`, under the number of its first request.
-//! - Unless it is stirred, no first request of a line has room.
+//! - Unless it is stirred or time has passed, no first request of a line may leave.
 
+mod load;
 #[cfg(test)]
 mod tests;
 mod window;
@@ -29,22 +37,26 @@ use std::collections::{BTreeMap, VecDeque};
 
 use hashbrown::HashMap;
 
-use self::window::Window;
+use self::load::{Claiming, Kind, Load, Part, Scale};
+use self::window::{Departure, Window};
 use super::Core;
-use crate::command::{Command, Operation, is_encoded_part, is_encoded_transaction};
+use super::replica::GATHERED_BYTES_MAX;
 use crate::contract::{AdmissionCounts, CoreConfig, Outputs};
 use crate::defect::{self, Defect};
 use crate::entry::EntryBuilder;
-use crate::ids::{Nanos, NodeId, ShardId, Version};
+use crate::ids::{Nanos, NodeId, ShardId};
 use crate::reply::{Class, Reply, Status, Token};
-use crate::request::{Request, RequestBatch};
-use crate::transaction::RELEASE;
+use crate::request::{ReadFrom, Request, RequestBatch};
 
-/// A write is heavy if so many of its kind fill the least window (2 KiB).
-const HEAVY_WRITES_MAX: usize = 512;
+/// In a cluster with more cores the least windows are smaller: they share its links and disks.
+const FULL_WINDOWS_MAX: usize = 16;
+/// So many requests may be forwarded to a shard whatever their length, as the parts of a value are.
+const CREDITED_REQUESTS_MIN: usize = 4;
 /// Writes should queue on their way for one part in so many of their time (250 ms). That leaves
 /// room for a window that has grown to twice its measure.
 const QUEUE_PARTS: u64 = 8;
+/// What a request takes that is forwarded to another continent, and committed on a third.
+const LONG_TRIP: Nanos = Nanos(400_000_000);
 /// How long a write took is forgotten within about so many others.
 const FADING_WRITES: u64 = 16;
 /// What waits here for all shards may be so many times what may wait for one (256 and 32 MiB).
@@ -55,31 +67,25 @@ const TURN_BYTES_MAX: usize = 2 << 20;
 /// Who leads a shard, if anybody is known to.
 type Leader = Option<NodeId>;
 
-/// Which of the two lines of a shard a request waits in. The first is served first.
+/// Which of the lines of a shard a request waits in. The first is served first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Line {
-    Usual,
+    Reads,
+    Light,
+    Heavy,
     /// It begins a value in parts while there is too much already.
     Last,
 }
 
-/// How much of its value a request has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Part {
-    Whole,
-    First,
-    /// Another part, or the publication.
-    Further,
-}
+const LINES: [Line; 4] = [Line::Reads, Line::Light, Line::Heavy, Line::Last];
 
-/// What a request takes of a window.
+/// How things stand with a shard when one of its requests asks to leave.
 #[derive(Clone, Copy, Debug)]
-struct Load {
-    part: Part,
-    /// Its length if it is heavy, and otherwise zero.
-    bytes: usize,
-    /// As much, or more for the first part of a value, which stands for those that will follow it.
-    weight_bytes: usize,
+struct Outlook {
+    leader: Leader,
+    /// Whether the request would be forwarded, and has time to wait for credit.
+    needs_credit: bool,
+    now: Nanos,
 }
 
 /// The command of a request that waits.
@@ -109,14 +115,13 @@ struct Waiting {
     command: Kept,
 }
 
-/// A heavy write that has left and is not answered.
+/// A request that has taken room in a window and is not answered.
 #[derive(Clone, Copy, Debug)]
 struct Admitted {
     shard: ShardId,
     leader: Leader,
     load: Load,
-    /// What the window had in it when the write had left.
-    used_bytes: usize,
+    departure: Departure,
     since: Nanos,
 }
 
@@ -126,16 +131,27 @@ struct Share {
     /// Whether its last heavy write was waited for in vain. The next ones may be, too, and must not
     /// fill a window meanwhile, however long they are.
     is_in_trouble: bool,
-    lines: [VecDeque<Waiting>; 2],
+    /// The connection that has claimed it: what fills the windows may be waiting for that one. It
+    /// counts until some time, since its release need not come by here.
+    claimant: Option<(u32, Nanos)>,
+    lines: [VecDeque<Waiting>; LINES.len()],
     waiting_bytes: usize,
 }
 
-/// The way to one leader.
+/// What a shard has under way in a window.
+#[derive(Clone, Copy, Debug, Default)]
+struct Use {
+    weight_bytes: usize,
+    command_bytes: usize,
+    requests: usize,
+}
+
+/// The way to one leader, for one kind of requests.
 #[derive(Debug)]
 struct Way {
     window: Window,
-    /// What each shard has in the window. What it has sent to a former leader is not in its way.
-    shard_bytes: Vec<usize>,
+    /// By shard. What one has sent to a former leader is not in its way.
+    uses: Vec<Use>,
     /// Until when it counts as having more to do than it can.
     overrun_until: Nanos,
     /// How long the slowest of the last writes took: it fades with each that follows.
@@ -144,7 +160,14 @@ struct Way {
 
 impl Way {
     fn adapt(&mut self, admitted: &Admitted, took: Nanos) {
-        self.window.adapt(admitted.load.bytes, admitted.used_bytes, took);
+        if admitted.load.tells_distance {
+            self.window.note_trip(took);
+            // The least window of heavy writes may fill a way by itself.
+            if admitted.load.kind != Kind::Heavy {
+                self.window.doubt_distance(took);
+            }
+        }
+        self.window.adapt(admitted.load.bytes, admitted.departure, took);
         self.slowest = took.max(Nanos(self.slowest.0 - self.slowest.0 / FADING_WRITES));
     }
 
@@ -159,17 +182,19 @@ impl Way {
 /// The windows of a core, and the requests that wait for them. See the module's description.
 #[derive(Debug)]
 pub(super) struct Admission {
-    heavy_bytes_min: usize,
-    window_bytes_min: usize,
+    scale: Scale,
+    credit_bytes: usize,
     shard_waiting_bytes_max: usize,
     request_deadline: Nanos,
-    ways: BTreeMap<Leader, Way>,
+    ways: BTreeMap<(Leader, Kind), Way>,
+    /// Those that are watched, and until when.
+    watched: BTreeMap<(Leader, Kind), Nanos>,
     shares: Vec<Share>,
     under_way: HashMap<Token, Admitted, ahash::RandomState>,
     /// The lines in the order in which they are served.
     heads: BTreeMap<(Line, u64), ShardId>,
-    /// Where the requests of a connection wait for a shard, and how many.
-    connections: BTreeMap<(u32, ShardId), (Line, usize)>,
+    /// How many requests of a connection wait in each line of a shard, if any do.
+    connections: BTreeMap<(u32, ShardId), [u32; LINES.len()]>,
     waiting_bytes: usize,
     next_number: u64,
     /// Whether something has happened that may let a request leave.
@@ -180,12 +205,17 @@ pub(super) struct Admission {
 impl Admission {
     pub fn new(config: &CoreConfig) -> Self {
         assert!(config.window_bytes_min > 0, "no write would ever leave");
+        // Other nodes are taken to have as many as this one.
+        let cores = config.placement.nodes().len() * usize::from(config.cores.max(1));
+        let all_bytes = config.window_bytes_min.saturating_mul(FULL_WINDOWS_MAX);
+        let window_bytes_min = (all_bytes / cores).clamp(1, config.window_bytes_min);
         Admission {
-            heavy_bytes_min: config.window_bytes_min / HEAVY_WRITES_MAX,
-            window_bytes_min: config.window_bytes_min,
+            scale: Scale::new(config.window_bytes_min, window_bytes_min),
+            credit_bytes: (GATHERED_BYTES_MAX / cores).max(window_bytes_min),
             shard_waiting_bytes_max: config.parked_bytes_max / 2,
             request_deadline: config.request_deadline,
             ways: BTreeMap::new(),
+            watched: BTreeMap::new(),
             shares: (0..config.placement.shards()).map(|_| Share::default()).collect(),
             under_way: HashMap::with_hasher(ahash::RandomState::with_seeds(9, 10, 11, 12)),
             heads: BTreeMap::new(),
@@ -197,11 +227,34 @@ impl Admission {
         }
     }
 
-    /// Whether a request of so many bytes has to [ask](Core::admit).
+    /// Whether a request of so many bytes has to [ask](Core::admit), if the router holds so many.
     #[inline]
-    pub fn concerns(&self, shard: ShardId, command_bytes: usize) -> bool {
-        command_bytes >= self.heavy_bytes_min
+    pub fn concerns(&self, shard: ShardId, command_bytes: usize, routed_bytes: usize) -> bool {
+        command_bytes >= self.scale.heavy_bytes_min
+            || routed_bytes >= self.scale.window_bytes_min(Kind::Light)
+            || !self.watched.is_empty()
             || self.waiting_bytes > 0 && self.shares[usize::from(shard.0)].waiting_bytes > 0
+    }
+
+    /// A request whose deadline is before this has been under way for longer than it should.
+    pub fn late_before(&self, now: Nanos) -> Nanos {
+        Nanos(now.0 + self.request_deadline.0 - self.queueing().0)
+    }
+
+    /// Has all requests for a leader counted: one was late.
+    pub fn note_late(&mut self, leader: NodeId, now: Nanos) {
+        self.watch((Some(leader), Kind::Read), now);
+        self.watch((Some(leader), Kind::Light), now);
+    }
+
+    fn watch(&mut self, to: (Leader, Kind), now: Nanos) {
+        self.watched.insert(to, Nanos(now.0 + self.request_deadline.0));
+    }
+
+    /// Time has passed.
+    pub fn tick(&mut self, now: Nanos) {
+        self.watched.retain(|_, until| now < *until);
+        self.stir();
     }
 
     /// Bytes of requests that wait here.
@@ -209,7 +262,7 @@ impl Admission {
         self.waiting_bytes
     }
 
-    /// Heavy writes that have left and are not answered.
+    /// Requests that have taken room in a window and are not answered.
     pub fn under_way(&self) -> usize {
         self.under_way.len()
     }
@@ -239,78 +292,99 @@ impl Admission {
 
     fn settle(&mut self, admitted: Admitted, status: Option<Status>, now: Nanos) {
         let Admitted { shard, leader, load, since, .. } = admitted;
-        let shard = usize::from(shard.0);
-        let is_in_vain = status == Some(Status::DeadlinePassed);
+        let (shard, to) = (usize::from(shard.0), (leader, load.kind));
+        let took = Nanos(now.0.saturating_sub(since.0));
+        // Reads end so at once, too, where a link breaks. None has left with less time than this.
+        let is_in_vain = status == Some(Status::DeadlinePassed)
+            || status == Some(Status::ReadTimeout) && took >= self.queueing();
         // A refusal, or a link that has broken, says nothing of how long the way takes.
         if is_in_vain || status.is_some_and(|status| status.class() == Class::Done) {
-            let least = if is_in_vain { self.request_deadline.0 / 2 } else { 0 };
-            self.way(leader).adapt(&admitted, Nanos(now.0.saturating_sub(since.0).max(least)));
-            self.shares[shard].is_in_trouble = is_in_vain;
+            let too_long = self.trip_max().0 + 2 * self.queueing().0;
+            self.way(to).adapt(&admitted, Nanos(took.0.max(if is_in_vain { too_long } else { 0 })));
+            if load.kind == Kind::Heavy {
+                self.shares[shard].is_in_trouble = is_in_vain;
+            }
         }
         if is_in_vain {
-            self.note_overrun(leader, now);
+            self.note_overrun(to, now);
         }
-        let way = self.way(leader);
+        let way = self.way(to);
+        if status == Some(Status::Overloaded) {
+            way.window.shrink(load.bytes, admitted.departure);
+        }
         way.window.release(load.weight_bytes);
-        way.shard_bytes[shard] -= load.weight_bytes;
+        let used = &mut way.uses[shard];
+        used.weight_bytes -= load.weight_bytes;
+        used.command_bytes -= load.command_bytes;
+        used.requests -= 1;
         self.stir();
     }
 
-    fn way(&mut self, leader: Leader) -> &mut Way {
-        self.ways.entry(leader).or_insert_with(|| Way {
-            window: Window::new(
-                self.window_bytes_min,
-                Nanos(self.request_deadline.0 / QUEUE_PARTS),
-            ),
-            shard_bytes: vec![0; self.shares.len()],
+    /// For how long requests should queue on their way.
+    fn queueing(&self) -> Nanos {
+        Nanos(self.request_deadline.0 / QUEUE_PARTS)
+    }
+
+    /// How long a trip may take and be put down to distance. A window that is too large for its way
+    /// doubles before it knows, which has to fit into the time of a request.
+    fn trip_max(&self) -> Nanos {
+        Nanos(LONG_TRIP.0.clamp(self.request_deadline.0 / 4, self.request_deadline.0 / 2))
+    }
+
+    fn way(&mut self, to: (Leader, Kind)) -> &mut Way {
+        let (queueing, trip_max) = (self.queueing(), self.trip_max());
+        self.ways.entry(to).or_insert_with(|| Way {
+            window: Window::new(self.scale.window_bytes_min(to.1), queueing, trip_max),
+            uses: vec![Use::default(); self.shares.len()],
             overrun_until: Nanos(0),
             slowest: Nanos(0),
         })
     }
 
-    fn is_overrun(&self, leader: Leader, now: Nanos) -> bool {
-        self.ways.get(&leader).is_some_and(|way| now < way.overrun_until)
+    fn is_overrun(&self, to: (Leader, Kind), now: Nanos) -> bool {
+        self.ways.get(&to).is_some_and(|way| now < way.overrun_until)
     }
 
-    fn note_overrun(&mut self, leader: Leader, now: Nanos) {
-        self.way(leader).overrun_until = Nanos(now.0 + self.request_deadline.0);
+    fn note_overrun(&mut self, to: (Leader, Kind), now: Nanos) {
+        self.way(to).overrun_until = Nanos(now.0 + self.request_deadline.0);
     }
 
-    /// What a command takes of a window.
-    fn weigh(&self, request: &Request, encoded: &[u8]) -> Load {
-        // What fills the window may be held back until a release has come.
-        let is_release = is_encoded_transaction(encoded)
-            && Command::key(encoded).is_ok_and(|(key, _)| key == RELEASE);
-        let is_heavy = !request.is_read && encoded.len() >= self.heavy_bytes_min && !is_release;
-        let bytes = if is_heavy { encoded.len() } else { 0 };
-        let command = is_encoded_part(encoded).then(|| Command::decode(encoded).ok()).flatten();
-        let (part, weight_bytes) = match command.map(|(command, _)| command.operation) {
-            Some(Operation::Stage { stage: Version(0), .. }) => {
-                (Part::First, bytes.max(self.window_bytes_min / 2))
-            }
-            Some(_) => (Part::Further, bytes),
-            None => (Part::Whole, bytes),
-        };
-        Load { part, bytes, weight_bytes }
+    /// Notes what a request does to claims. Says whether it is a claim, or follows its
+    /// connection's.
+    fn is_of_claimant(&mut self, request: &Request, encoded: &[u8], now: Nanos) -> bool {
+        let (connection, until) =
+            (request.token.connection, Nanos(now.0 + self.request_deadline.0));
+        let claimant = &mut self.shares[usize::from(request.shard.0)].claimant;
+        match Claiming::of(encoded) {
+            Some(Claiming::Claim) => *claimant = Some((connection, until)),
+            Some(Claiming::Release) => *claimant = None,
+            None => {}
+        }
+        claimant.is_some_and(|(claimant, until)| claimant == connection && now < until)
     }
 
-    /// Lets a request leave if it is light or has room, and says whether it does.
-    fn try_to_leave(&mut self, request: &Request, load: Load, leader: Leader, now: Nanos) -> bool {
+    /// Lets a request leave if it needs no room or has some, and says whether it does.
+    fn try_to_leave(&mut self, request: &Request, load: Load, outlook: Outlook) -> bool {
+        let Outlook { leader, needs_credit, now } = outlook;
         if load.weight_bytes == 0 {
             return true;
         }
         let shard = request.shard;
         let is_in_trouble = self.shares[usize::from(shard.0)].is_in_trouble;
-        let Way { window, shard_bytes, .. } = self.way(leader);
-        let shard_bytes = &mut shard_bytes[usize::from(shard.0)];
-        if !window.has_room(*shard_bytes) {
+        let credit_bytes = if needs_credit { self.credit_bytes } else { usize::MAX };
+        let Way { window, uses, .. } = self.way((leader, load.kind));
+        let used = &mut uses[usize::from(shard.0)];
+        let has_credit = used.command_bytes < credit_bytes || used.requests < CREDITED_REQUESTS_MIN;
+        if !has_credit || !window.has_room(used.weight_bytes) {
             return false;
         }
         let weight_bytes_max = if is_in_trouble { window.half_bytes() } else { usize::MAX };
         let load = Load { weight_bytes: load.weight_bytes.min(weight_bytes_max), ..load };
-        let used_bytes = window.take(load.weight_bytes);
-        *shard_bytes += load.weight_bytes;
-        let admitted = Admitted { shard, leader, load, used_bytes, since: now };
+        used.weight_bytes += load.weight_bytes;
+        used.command_bytes += load.command_bytes;
+        used.requests += 1;
+        let departure = window.take(load.weight_bytes, used.weight_bytes);
+        let admitted = Admitted { shard, leader, load, departure, since: now };
         // Tokens are their sender's business. Of two that are the same, the later one counts.
         if let Some(former) = self.under_way.insert(request.token, admitted) {
             self.settle(former, None, now);
@@ -332,7 +406,7 @@ impl Admission {
         share.waiting_bytes += bytes;
         self.waiting_bytes += bytes;
         self.counts.delayed += 1;
-        self.connections.entry((token.connection, shard)).or_insert((line, 0)).1 += 1;
+        self.connections.entry((token.connection, shard)).or_default()[line as usize] += 1;
         let requests = &mut share.lines[line as usize];
         if requests.is_empty() {
             self.heads.insert((line, waiting.number), shard);
@@ -355,37 +429,60 @@ impl Admission {
         share.waiting_bytes -= waiting.command.encoded().len();
         self.waiting_bytes -= waiting.command.encoded().len();
         let key = (waiting.request.token.connection, shard);
-        match self.connections.get_mut(&key) {
-            Some((_, count)) if *count > 1 => *count -= 1,
-            _ => _ = self.connections.remove(&key),
+        if let Some(counts) = self.connections.get_mut(&key) {
+            counts[line as usize] -= 1;
+            if counts.iter().all(|&count| count == 0) {
+                self.connections.remove(&key);
+            }
         }
         Some(waiting)
+    }
+
+    /// The lines in which requests of the same connection wait for the same shard, in their order.
+    fn lines_of(&self, request: &Request) -> impl DoubleEndedIterator<Item = Line> {
+        let counts = self.connections.get(&(request.token.connection, request.shard));
+        LINES.into_iter().filter(move |&line| counts.is_some_and(|all| all[line as usize] > 0))
+    }
+
+    /// Whether room that has just become free may be for somebody who waits in such a line.
+    fn is_contested(&self, line: Line, shard: ShardId) -> bool {
+        let head = self.shares[usize::from(shard.0)].lines[line as usize].front();
+        // That one waits for its own connection, and for as long as another window is full.
+        if head.is_some_and(|head| self.lines_of(&head.request).next() != Some(line)) {
+            return false;
+        }
+        let last = if line == Line::Heavy { Line::Last } else { line };
+        let lines = (line.min(Line::Heavy), 0)..=(last, u64::MAX);
+        self.is_stirred && self.heads.range(lines).next().is_some()
     }
 
     /// Takes the first request out of a line if it may leave, or must be refused.
     fn serve(
         &mut self,
         (line, shard): (Line, ShardId),
-        leader: Leader,
-        now: Nanos,
+        outlook: Outlook,
     ) -> Option<(Waiting, Result<(), Status>)> {
         let &Waiting { request, load, deadline, .. } =
             self.shares[usize::from(shard.0)].lines[line as usize].front()?;
-        let request_deadline = self.request_deadline;
+        let Outlook { leader, now, .. } = outlook;
+        let (to, request_deadline) = ((leader, load.kind), self.request_deadline);
         let may_give_way = load.weight_bytes > 0 && load.part != Part::Further;
         let reserve = match leader {
             None => Nanos(0),
-            Some(_) if may_give_way && self.is_overrun(leader, now) => {
-                self.way(leader).reserve(request_deadline)
+            Some(_) if may_give_way && self.is_overrun(to, now) => {
+                self.way(to).reserve(request_deadline)
             }
             // With less time than it may queue on its way it would end as unknown.
-            Some(_) => Nanos(request_deadline.0 / QUEUE_PARTS),
+            Some(_) => self.queueing(),
         };
         if now.0 + reserve.0 < deadline.0 {
-            let leaves = self.try_to_leave(&request, load, leader, now);
+            let has_time = now.0 + request_deadline.0 / 2 < deadline.0;
+            let outlook = Outlook { needs_credit: outlook.needs_credit && has_time, ..outlook };
+            let is_first = self.lines_of(&request).next() == Some(line);
+            let leaves = is_first && self.try_to_leave(&request, load, outlook);
             return leaves.then(|| self.pop(line, shard)).flatten().map(|first| (first, Ok(())));
         }
-        self.note_overrun(leader, now);
+        self.note_overrun(to, now);
         self.counts.refused += u64::from(leader.is_some());
         let status = match leader {
             Some(_) => Status::Overloaded,
@@ -410,21 +507,38 @@ impl Core {
         deadline: Nanos,
         outputs: &mut Outputs,
     ) -> bool {
+        let has_replica = self.config.placement.rank(request.shard, self.own.node).is_some();
+        let mut as_routed = *request;
+        match request.read_from {
+            _ if !has_replica => as_routed.read_from = ReadFrom::Leader,
+            ReadFrom::Stale if request.is_read => return true,
+            _ => {}
+        }
+        let outlook = self.outlook(request.shard);
+        let load = self.weigh(&as_routed, batch.command_bytes(request), outlook.leader);
         let admission = &mut self.admission;
-        let load = admission.weigh(request, batch.command_bytes(request));
-        let leader = self.router.view(request.shard).leader;
-        let comes_last = load.part == Part::First && admission.is_overrun(leader, self.clock);
-        let mut line = if comes_last { Line::Last } else { Line::Usual };
-        match admission.connections.get(&(request.token.connection, request.shard)) {
-            Some(&(taken, _)) if !defect::is(Defect::HeavyWritesOvertaken) => line = taken,
-            _ if load.weight_bytes == 0 => return true,
-            // Room that has just become free is for those who have waited.
-            _ if admission.is_stirred => {}
-            _ => {
-                if admission.try_to_leave(request, load, leader, self.clock) {
+        let to = (outlook.leader, load.kind);
+        let mut line = match load.kind {
+            Kind::Read => Line::Reads,
+            Kind::Light => Line::Light,
+            _ if load.part == Part::First && admission.is_overrun(to, self.clock) => Line::Last,
+            Kind::Heavy => Line::Heavy,
+        };
+        let taken = admission.lines_of(request).next_back();
+        match taken.filter(|_| !defect::is(Defect::HeavyWritesOvertaken)) {
+            // In an earlier line it would keep others waiting who need another window.
+            Some(taken) if load.weight_bytes > 0 && taken < Line::Heavy => line = line.max(taken),
+            Some(taken) => line = taken,
+            None if load.weight_bytes == 0 => return true,
+            None if admission.is_contested(line, request.shard) => {}
+            None => {
+                if admission.try_to_leave(request, load, outlook) {
                     return true;
                 }
             }
+        }
+        if load.kind != Kind::Heavy && load.weight_bytes > 0 {
+            admission.watch(to, self.clock);
         }
         let command = match request.is_long() {
             true => Kept::Long(batch.take_long(request)),
@@ -439,19 +553,41 @@ impl Core {
         false
     }
 
+    fn outlook(&self, shard: ShardId) -> Outlook {
+        let leader = self.router.view(shard).leader;
+        Outlook { leader, needs_credit: !self.leads(shard), now: self.clock }
+    }
+
+    /// What a request for `leader` takes of a window, as things are.
+    fn weigh(&mut self, request: &Request, encoded: &[u8], leader: Leader) -> Load {
+        let is_elsewhere = !self.leads_clearly(request.shard);
+        let admission = &mut self.admission;
+        let is_exempt = admission.is_of_claimant(request, encoded, self.clock);
+        let has_sent_much =
+            self.router.held_bytes() >= admission.scale.window_bytes_min(Kind::Light);
+        admission.scale.weigh(request, encoded, |kind| {
+            let is_watched = admission.watched.contains_key(&(leader, kind));
+            match request.is_read {
+                _ if is_exempt => false,
+                // One that is answered here takes nothing from links or disks.
+                true => is_watched && is_elsewhere,
+                false => is_watched || is_elsewhere && has_sent_much,
+            }
+        })
+    }
+
     /// Lets go what has room now, the oldest first, and refuses what has waited too long.
     pub(super) fn serve_waiting(&mut self, outputs: &mut Outputs) {
         if !std::mem::take(&mut self.admission.is_stirred) {
             return;
         }
-        let (mut from, mut sent_bytes) = ((Line::Usual, 0), 0);
+        let (mut from, mut sent_bytes) = ((Line::Reads, 0), 0);
         while let Some((&(line, number), &shard)) = self.admission.heads.range(from..).next() {
             if sent_bytes >= TURN_BYTES_MAX {
                 return self.admission.stir();
             }
             from = (line, number + 1);
-            let leader = self.router.view(shard).leader;
-            match self.admission.serve((line, shard), leader, self.clock) {
+            match self.admission.serve((line, shard), self.outlook(shard)) {
                 Some((Waiting { request, command, deadline, .. }, Ok(()))) => {
                     sent_bytes += command.encoded().len();
                     self.begin_request(&request, outputs);

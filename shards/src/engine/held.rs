@@ -9,7 +9,7 @@ use crate::ids::{Index, ShardId, Term};
 pub struct Held {
     /// Bytes of requests that wait for room in a window.
     pub delayed_bytes: usize,
-    /// Heavy writes that take room in one.
+    /// Requests that take room in one.
     pub admitted: usize,
     /// Bytes of requests that wait for leaders or for other cores.
     pub routed_bytes: usize,

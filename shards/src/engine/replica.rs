@@ -88,7 +88,7 @@ use crate::wal::{RecoveredReplica, Stage};
 /// Proposed and not yet applied bytes of one shard, at most. Beyond it entries wait to be proposed.
 const PROPOSED_BYTES_MAX: usize = 8 << 20;
 /// Bytes of commands that may wait to be proposed, or for a read round. Beyond it: overloaded.
-const GATHERED_BYTES_MAX: usize = 32 << 20;
+pub const GATHERED_BYTES_MAX: usize = 32 << 20;
 /// From this index on writes are refused: one without a version would end every replica, and again
 /// at each start. What is left is for stamps.
 const WRITABLE_INDEX_MAX: u64 = Version::INDEX_MAX - (1 << 32);

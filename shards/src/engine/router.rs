@@ -263,6 +263,12 @@ impl Router {
         self.room.held_bytes()
     }
 
+    /// The nodes that owe answers with a deadline before this, some of them more than once.
+    pub fn owing(&self, deadline: Nanos) -> impl Iterator<Item = NodeId> {
+        let late = self.batches.values().filter(move |batch| batch.deadline < deadline);
+        late.map(|batch| batch.to.node)
+    }
+
     /// Who leads `shard`, as far as known.
     pub fn view(&self, shard: ShardId) -> LeaderView {
         self.routes[usize::from(shard.0)].view

@@ -52,8 +52,12 @@ impl Core {
         let inhabited = Rc::clone(&self.inhabited);
         let mut warming = Warming::new(self, inhabited.iter().copied()).with_stores();
         let (mut spare, mut log_bytes) = (std::mem::take(&mut self.spare_log_bytes), 0);
+        let late = self.admission.late_before(now.monotonic);
         for &shard in inhabited.iter() {
             warming.advance(self);
+            if self.replica_mut(shard).is_some_and(|replica| replica.owes(late)) {
+                self.admission.note_late(self.own.node, now.monotonic);
+            }
             self.tick_one(now, shard, &avoid, outputs);
             self.tick_formation(shard);
             self.tick_care(now, shard, outputs);
@@ -67,12 +71,13 @@ impl Core {
         self.spare_log_bytes = SpareLogBytes::of(store_bytes, log_bytes);
         self.pace_scrubbing(store_bytes);
         self.tick_journal(store_bytes, &mut outputs.events);
+        self.router.owing(late).for_each(|node| self.admission.note_late(node, now.monotonic));
         self.router.tick(&self.outbox, &mut self.verdicts);
         self.router.expire(now.monotonic, &mut self.verdicts);
         self.siblings.expire(now.monotonic, &mut self.verdicts);
         self.deliver_verdicts(outputs);
         self.router.stir_all();
-        self.admission.stir();
+        self.admission.tick(now.monotonic);
         if self.ticks.is_multiple_of(ANNOUNCE_TICKS) {
             self.announce_all();
         }

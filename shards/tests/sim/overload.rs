@@ -1,12 +1,12 @@
-//! Clients write more than the links carry: what they carry is acknowledged, the rest is not done.
+//! Clients ask for more than the links carry: what they carry is answered, the rest is not done.
 //!
 //! Everything is a sixteenth of what it is on a real node: values, parts, windows and links.
 
 use std::collections::BTreeMap;
 
 use shards::command::{Command, Expiry, Operation, PART_BYTES_MIN, SetCondition};
-use shards::contract::{STUB_BYTES_MIN, WINDOW_BYTES_MIN};
-use shards::ids::{ShardId, Version};
+use shards::contract::{ReadMode, STUB_BYTES_MIN, WINDOW_BYTES_MIN};
+use shards::ids::{Address, CoreIndex, ShardId, Version};
 use shards::reply::{Class, Reply, Status, Token};
 use shards::request::RequestBatch;
 
@@ -21,6 +21,10 @@ const LINK_BYTES_PER_SECOND: u64 = (10 << 20) / SCALE as u64;
 const VALUE: &[u8] = &[7; 60_000];
 const PART_BYTES: usize = shards::command::PART_BYTES_MAX / SCALE;
 const PARTS_UNDER_WAY_MAX: usize = 4;
+/// The longest value of a write that is not heavy, about.
+const LIGHT_BYTES: usize = 100;
+/// A value that is read whole however many ask for one.
+const READ_BYTES: usize = (8 << 10) / SCALE;
 /// After so long a core must know that it has too much.
 const SETTLING: u64 = 5 * SECOND;
 const SPAN_SECONDS: u64 = 8;
@@ -31,9 +35,12 @@ const PAUSE: u64 = 50 * MILLI;
 #[derive(Clone, Debug)]
 struct Writer {
     node: u16,
+    core: CoreIndex,
     shard: ShardId,
     value: &'static [u8],
     is_in_parts: bool,
+    /// Whether it reads the value instead, which somebody has written for its shard.
+    reads: bool,
     attempt: Attempt,
 }
 
@@ -51,7 +58,8 @@ struct Attempt {
 impl Writer {
     fn new(node: u16, shard: u16, value_bytes: usize) -> Self {
         let (shard, value) = (ShardId(shard), &VALUE[..value_bytes]);
-        Writer { node, shard, value, is_in_parts: false, attempt: Attempt::default() }
+        let (core, attempt) = (CoreIndex(0), Attempt::default());
+        Writer { node, core, shard, value, is_in_parts: false, reads: false, attempt }
     }
 
     fn next_operation(&mut self, now: u64) -> Option<Operation<'static>> {
@@ -70,6 +78,9 @@ impl Writer {
             return Some(Operation::Stage { stage, offset: offset as u32, total, value });
         }
         attempt.is_complete = true;
+        if self.reads {
+            return Some(Operation::Get { peek: true });
+        }
         let (flags, condition, expiry) = (0, SetCondition::Always, Expiry::Never);
         Some(match self.is_in_parts {
             true => Operation::Publish { stage, flags, condition, expiry, return_old: false },
@@ -161,6 +172,7 @@ impl Play {
 
     fn send(&mut self) {
         let world = &mut self.stage.world;
+        let mut batches = BTreeMap::new();
         for (connection, writer) in (OUTSIDERS..).zip(&mut self.writers) {
             if writer.attempt.begins == 0 {
                 writer.attempt.begins = world.now;
@@ -168,11 +180,19 @@ impl Play {
             let Some(operation) = writer.next_operation(world.now) else { continue };
             self.sequence += 1;
             let token = Token { connection, sequence: self.sequence, part: 0 };
-            let mut batch = RequestBatch::with_long_from(4 << 10);
-            let command = Command { key: &connection.to_le_bytes(), operation };
+            let key = if writer.reads { OUTSIDERS + u32::from(writer.shard.0) } else { connection };
+            let command = Command { key: &key.to_le_bytes(), operation };
+            let door = Address { core: writer.core, ..at(writer.node) };
+            let batch = batches.entry(door).or_insert(RequestBatch::with_long_from(4 << 10));
             batch.push(writer.shard, token, false, &command);
-            world.mail(at(writer.node), None, Mail::Requests(batch));
         }
+        batches.into_iter().for_each(|(door, batch)| world.mail(door, None, Mail::Requests(batch)));
+    }
+
+    /// The sum of the terms of all shards.
+    fn terms(&self) -> u64 {
+        let seat = self.stage.world.seat(at(1)).expect("it lives");
+        seat.core.leaders().iter().map(|view| view.term.0).sum()
     }
 
     /// Slows the links down and lets them write. Returns what came of it once that was known.
@@ -294,4 +314,74 @@ fn writes_for_a_leader_that_stands_still_do_not_keep_later_ones_from_the_next() 
     play.write(SECOND / 2);
     play.writers.push(Writer::new(2, 0, VALUE.len() - 1));
     assert!(play.write(SECOND)[&(VALUE.len() - 1)].stored_bytes > 0);
+}
+
+#[test]
+fn links_that_light_writes_overrun_carry_those_that_are_still_waited_for() {
+    let mut play = Play::new(scaled());
+    play.add(54_000, LIGHT_BYTES, |_, leader| leader);
+    // Keys and lengths take a part of the links.
+    assert_is_borne(&play.overload()[&LIGHT_BYTES], 75);
+}
+
+#[test]
+fn light_writes_that_are_passed_on_cost_no_shard_its_leader() {
+    let mut play = Play::new(Options { shards: 1, ..scaled() });
+    let terms = play.terms();
+    play.writers.extend((0..18_000).map(|number| Writer::new(2 + number % 2, 0, LIGHT_BYTES)));
+    assert_is_borne(&play.overload()[&LIGHT_BYTES], 75 / 3);
+    assert_eq!(play.terms(), terms);
+}
+
+/// So many clients of node 2 read one value from node 1, which leads the only shard.
+fn readers(count: usize, options: Options) -> Play {
+    let mut play = Play::new(Options { shards: 1, reads: ReadMode::Lease, ..options });
+    play.writers.push(Writer::new(1, 0, READ_BYTES));
+    play.write(SECOND / 4);
+    play.stage.pass(SECOND).expect("no violation");
+    play.stage.world.workload.for_outsiders.clear();
+    play.writers = vec![Writer { reads: true, ..Writer::new(2, 0, READ_BYTES) }; count];
+    play
+}
+
+#[test]
+fn links_that_the_answers_to_reads_overrun_carry_those_that_are_still_waited_for() {
+    let mut play = readers(4_000, scaled());
+    play.stage.world.network.bytes_per_second = Some(LINK_BYTES_PER_SECOND);
+    // Answers to the first reads are on their way for longer than this.
+    play.write(SETTLING);
+    // One link of three is used, whose lanes each carry as much here.
+    assert_is_borne(&play.overload()[&READ_BYTES], 90 / 3);
+}
+
+#[test]
+fn reads_are_not_refused_on_a_way_that_takes_much_of_their_time_when_it_is_empty() {
+    let options = Options { delay_min: 75 * MILLI, request_deadline: 350 * MILLI, ..scaled() };
+    let mut play = readers(2_000, options);
+    play.write(SETTLING);
+    let tally = &play.write(SECOND)[&READ_BYTES];
+    assert!(tally.refused == 0 && tally.slowest < 160 * MILLI, "{tally:?}");
+}
+
+#[test]
+fn many_cores_that_load_one_shard_are_held_back_and_not_refused() {
+    const CORES: u16 = 4;
+    let mut play = Play::new(Options {
+        cores: vec![CORES; 3],
+        shards: 1,
+        shard_bytes_max: 1 << 30,
+        stub_bytes_min: STUB_BYTES_MIN,
+        parked_bytes_max: 64 << 20,
+        window_bytes_min: WINDOW_BYTES_MIN,
+        ..scaled()
+    });
+    play.stage.world.network.bytes_per_second = Some(256 << 20);
+    // Each core has as much under way as its driver lets it, at full size.
+    for (node, core) in (1..=3).flat_map(|node| (0..CORES).map(move |core| (node, core))) {
+        let writer = Writer { core: CoreIndex(core), ..Writer::new(node, 0, 2_000) };
+        play.writers.extend(vec![writer; 4_000]);
+    }
+    let tally = &play.write(SECOND)[&2_000];
+    assert_eq!((tally.refused, tally.unknown), (0, 0));
+    assert!(tally.stored_bytes > 200 << 20, "{tally:?}");
 }

@@ -2,15 +2,16 @@
 //!
 //! What windows do for links that are overrun is shown in the simulator.
 
+use super::{CREDITED_REQUESTS_MIN, Line, Outlook, Waiting};
 use crate::command::{Command, Expiry, Operation, PART_BYTES_MIN, SetCondition};
 use crate::contract::{
     AdmissionCounts, CoreConfig, DiskError, DiskOperation, Durability, Input, Now, Outputs,
 };
 use crate::engine::Core;
-use crate::ids::{CoreIndex, NodeId, ShardId, Version};
+use crate::ids::{CoreIndex, Nanos, NodeId, ShardId, Version};
 use crate::placement::Placement;
 use crate::reply::{Status, Token};
-use crate::request::RequestBatch;
+use crate::request::{ReadFrom, RequestBatch};
 use crate::transaction::{CLAIM, RELEASE, without_effect};
 use crate::wal::tests::config;
 
@@ -19,6 +20,7 @@ const WINDOW_BYTES: usize = 64 << 10;
 /// Five of these may wait for a shard, and forty-four on the core.
 const HEAVY: &[u8] = &[7; 10_000];
 const PARKED_BYTES_MAX: usize = 112_000;
+const LIGHT: &[u8] = &[7; 100];
 /// One of these fills the window.
 const FILLING: &[u8] = &[7; WINDOW_BYTES];
 
@@ -26,6 +28,7 @@ struct Lone {
     engine: Core,
     now: Now,
     outputs: Outputs,
+    asked: u32,
 }
 
 impl Lone {
@@ -40,7 +43,7 @@ impl Lone {
             parked_bytes_max: PARKED_BYTES_MAX,
             ..config()
         });
-        let mut lone = Lone { engine, now: Now::default(), outputs: Outputs::default() };
+        let mut lone = Lone { engine, now: Now::default(), outputs: Outputs::default(), asked: 0 };
         for _ in 0..100 {
             lone.tick(1);
             lone.sync(Ok(()));
@@ -83,7 +86,8 @@ impl Lone {
 
     fn ask(&mut self, connection: u32, shard: u16, key: &[u8], operation: Operation<'_>) {
         let mut batch = RequestBatch::default();
-        let token = Token { connection, ..Token::default() };
+        self.asked += 1;
+        let token = Token { connection, sequence: self.asked, part: 0 };
         batch.push(ShardId(shard), token, false, &Command { key, operation });
         self.step(Input::Requests(&mut batch));
         self.step(Input::EndOfTurn);
@@ -211,4 +215,97 @@ fn a_claim_does_not_take_the_last_of_the_time_of_a_write() {
     assert_eq!(lone.catch_up(), [(0, Status::Ok), (2, Status::Ok)]);
     lone.tick(1);
     assert_eq!(lone.catch_up(), [(1, Status::Ok)]);
+}
+
+/// Lets a write of shard 0 be late, and fills what that shard has of the window for light writes.
+/// The last of them, of connection 1, waits.
+fn watched_and_full() -> Lone {
+    let mut lone = Lone::leading();
+    lone.set(0, 0, b"late");
+    lone.tick(6);
+    let is_full = (0..1_000).any(|_| {
+        lone.set(1, 0, LIGHT);
+        lone.delayed() > 0
+    });
+    assert!(is_full);
+    lone
+}
+
+#[test]
+fn light_writes_need_room_only_for_a_while_after_one_was_late() {
+    let mut lone = watched_and_full();
+    assert!(lone.catch_up().iter().all(|(_, status)| *status == Status::Ok));
+    lone.miss_deadline();
+    (0..1_000).for_each(|_| lone.set(1, 0, LIGHT));
+    assert_eq!((lone.delayed(), lone.engine.admission.under_way()), (1, 0));
+}
+
+#[test]
+fn reads_that_are_answered_here_and_requests_of_a_claimant_need_no_room() {
+    let mut lone = watched_and_full();
+    let under_way = lone.engine.admission.under_way();
+    lone.ask(2, 0, b"key", Operation::Get { peek: true });
+    lone.ask(3, 0, CLAIM, Operation::Transaction { commands: &without_effect() });
+    lone.set(3, 0, LIGHT);
+    lone.ask(3, 0, RELEASE, Operation::Transaction { commands: &without_effect() });
+    assert_eq!((lone.delayed(), lone.engine.admission.under_way()), (1, under_way));
+    lone.set(3, 0, LIGHT);
+    assert_eq!(lone.delayed(), 2, "it has released");
+}
+
+#[test]
+fn a_heavy_write_stays_behind_a_light_one_of_its_connection_and_holds_up_no_others() {
+    let mut lone = watched_and_full();
+    lone.set(1, 0, HEAVY);
+    lone.tick(1);
+    assert_eq!(lone.engine.admission.waiting_bytes() / HEAVY.len(), 1, "its own window is empty");
+
+    let mut lone = watched_and_full();
+    lone.set(2, 0, FILLING);
+    lone.set(1, 0, HEAVY);
+    lone.set(3, 0, LIGHT);
+    let lines = &lone.engine.admission.shares[0].lines;
+    assert_eq!(lines.each_ref().map(|line| line.len()), [0, 2, 1, 0]);
+    assert!(lone.catch_up().iter().all(|(_, status)| *status == Status::Ok));
+}
+
+#[test]
+fn a_heavy_write_that_waits_for_its_connection_holds_up_no_heavy_write_of_another() {
+    let mut lone = watched_and_full();
+    lone.set(1, 0, HEAVY);
+    let delayed = lone.delayed();
+    lone.engine.admission.stir();
+    lone.set(2, 0, HEAVY);
+    assert_eq!(lone.delayed(), delayed);
+}
+
+#[test]
+fn a_stale_read_waits_for_nothing() {
+    let mut lone = watched_and_full();
+    let (mut batch, token) = (RequestBatch::default(), Token { connection: 1, ..Token::default() });
+    let command = Command { key: b"absent", operation: Operation::Get { peek: true } };
+    batch.push_read(ShardId(0), token, true, ReadFrom::Stale, &command);
+    lone.step(Input::Requests(&mut batch));
+    assert_eq!(lone.answers().len(), 1);
+}
+
+#[test]
+fn a_request_waits_for_credit_for_half_of_its_time_at_most() {
+    let mut lone = watched_and_full();
+    let (admission, now) = (&mut lone.engine.admission, lone.now.monotonic);
+    // Another node leads now, to which the window is empty.
+    let outlook = |now| Outlook { leader: Some(NodeId(2)), needs_credit: true, now };
+    let Waiting { mut request, load, .. } = admission.shares[0].lines[Line::Light as usize][0];
+    admission.credit_bytes = 1;
+    let leaves = |sequence: &u32| {
+        request.token.sequence = *sequence;
+        admission.try_to_leave(&request, load, outlook(now))
+    };
+    assert_eq!((1_000_000..1_000_100).take_while(leaves).count(), CREDITED_REQUESTS_MIN);
+    let half = admission.request_deadline.0 / 2;
+    let mut serve = |after| {
+        let served = admission.serve((Line::Light, ShardId(0)), outlook(Nanos(now.0 + after)));
+        served.map(|(_, outcome)| outcome)
+    };
+    assert_eq!((serve(half - 1), serve(half)), (None, Some(Ok(()))));
 }

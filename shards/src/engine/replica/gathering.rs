@@ -124,6 +124,13 @@ impl Replica {
         }
     }
 
+    /// Whether it leads, and owes the answer to a write with a deadline before this.
+    pub fn owes(&self, deadline: Nanos) -> bool {
+        let proposed = self.proposed.iter().map(|proposed| &proposed.waiting);
+        let mut oldest = proposed.chain(self.gathered.front().map(|gathered| &gathered.waiting));
+        self.leads() && oldest.any(|waiting| waiting.earliest() < deadline)
+    }
+
     /// Forgets entries of former offices that nobody waits for any more. Perhaps they are gone from
     /// every log; their bytes must not count for ever against what this replica may propose.
     fn forget_settled(&mut self) {
