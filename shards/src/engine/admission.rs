@@ -507,10 +507,11 @@ impl Core {
         deadline: Nanos,
         outputs: &mut Outputs,
     ) -> bool {
-        let has_replica = self.config.placement.rank(request.shard, self.own.node).is_some();
+        let has_replica = || self.config.placement.rank(request.shard, self.own.node).is_some();
         let mut as_routed = *request;
         match request.read_from {
-            _ if !has_replica => as_routed.read_from = ReadFrom::Leader,
+            ReadFrom::Leader => {}
+            _ if !has_replica() => as_routed.read_from = ReadFrom::Leader,
             ReadFrom::Stale if request.is_read => return true,
             _ => {}
         }
