@@ -7,8 +7,8 @@
 //! connection asks of the same shard afterwards waits behind it; all other requests pass.
 //!
 //! Writes of kilobytes always need room. Other requests do only while their leader is *watched*,
-//! since it takes time to count them: for a while after a tick has found one late, or one has had
-//! to wait. Writes also do whenever this core has forwarded much (ADR 54).
+//! since it takes time to count them: for a while after a tick has found one late. Writes also do
+//! whenever this core has forwarded much (ADR 54).
 //!
 //! A leader refuses what it has no memory for, however fast it is. So no core forwards more of a
 //! kind to a shard than its *credit*, which is its equal share of that memory, but for requests
@@ -187,8 +187,8 @@ pub(super) struct Admission {
     shard_waiting_bytes_max: usize,
     request_deadline: Nanos,
     ways: BTreeMap<(Leader, Kind), Way>,
-    /// Those that are watched, and until when.
-    watched: BTreeMap<(Leader, Kind), Nanos>,
+    /// The leaders that are watched, and until when.
+    watched: BTreeMap<Leader, Nanos>,
     shares: Vec<Share>,
     under_way: HashMap<Token, Admitted, ahash::RandomState>,
     /// The lines in the order in which they are served.
@@ -243,12 +243,7 @@ impl Admission {
 
     /// Has all requests for a leader counted: one was late.
     pub fn note_late(&mut self, leader: NodeId, now: Nanos) {
-        self.watch((Some(leader), Kind::Read), now);
-        self.watch((Some(leader), Kind::Light), now);
-    }
-
-    fn watch(&mut self, to: (Leader, Kind), now: Nanos) {
-        self.watched.insert(to, Nanos(now.0 + self.request_deadline.0));
+        self.watched.insert(Some(leader), Nanos(now.0 + self.request_deadline.0));
     }
 
     /// Time has passed.
@@ -538,9 +533,6 @@ impl Core {
                 }
             }
         }
-        if load.kind != Kind::Heavy && load.weight_bytes > 0 {
-            admission.watch(to, self.clock);
-        }
         let command = match request.is_long() {
             true => Kept::Long(batch.take_long(request)),
             false => Kept::Short(batch.command_bytes(request).into()),
@@ -566,15 +558,13 @@ impl Core {
         let is_exempt = admission.is_of_claimant(request, encoded, self.clock);
         let has_sent_much =
             self.router.held_bytes() >= admission.scale.window_bytes_min(Kind::Light);
-        admission.scale.weigh(request, encoded, |kind| {
-            let is_watched = admission.watched.contains_key(&(leader, kind));
-            match request.is_read {
-                _ if is_exempt => false,
-                // One that is answered here takes nothing from links or disks.
-                true => is_watched && is_elsewhere,
-                false => is_watched || is_elsewhere && has_sent_much,
-            }
-        })
+        let is_watched = admission.watched.contains_key(&leader);
+        let is_counted = match request.is_read {
+            // One that is answered here takes nothing from links or disks.
+            true => is_watched && is_elsewhere,
+            false => is_watched || is_elsewhere && has_sent_much,
+        };
+        admission.scale.weigh(request, encoded, is_counted && !is_exempt)
     }
 
     /// Lets go what has room now, the oldest first, and refuses what has waited too long.

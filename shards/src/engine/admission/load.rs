@@ -91,20 +91,15 @@ impl Scale {
         if kind == Kind::Read { self.window_bytes } else { self.write_window_bytes }
     }
 
-    /// What a request takes. Unless it is heavy that is nothing, where its kind is not counted.
-    pub fn weigh(
-        self,
-        request: &Request,
-        encoded: &[u8],
-        is_counted: impl Fn(Kind) -> bool,
-    ) -> Load {
+    /// What a request takes. Unless it is heavy that is nothing, where such are not counted.
+    pub fn weigh(self, request: &Request, encoded: &[u8], is_counted: bool) -> Load {
         let (part, command_bytes) = (Part::Whole, encoded.len());
         let whole = |kind, bytes| {
             let tells_distance = kind == Kind::Read || !request.is_read;
             Load { kind, part, tells_distance, command_bytes, bytes, weight_bytes: bytes }
         };
         let light = |kind, besides_bytes| {
-            whole(kind, if is_counted(kind) { command_bytes + besides_bytes } else { 0 })
+            whole(kind, if is_counted { command_bytes + besides_bytes } else { 0 })
         };
         if request.is_read {
             let answer_bytes = self.window_bytes / READS_MAX;

@@ -2,7 +2,7 @@
 //!
 //! What windows do for links that are overrun is shown in the simulator.
 
-use super::{CREDITED_REQUESTS_MIN, Line, Outlook, Waiting};
+use super::{Admission, CREDITED_REQUESTS_MIN, Kind, Line, Outlook, Waiting};
 use crate::command::{Command, Expiry, Operation, PART_BYTES_MIN, SetCondition};
 use crate::contract::{
     AdmissionCounts, CoreConfig, DiskError, DiskOperation, Durability, Input, Now, Outputs,
@@ -287,6 +287,16 @@ fn a_stale_read_waits_for_nothing() {
     batch.push_read(ShardId(0), token, true, ReadFrom::Stale, &command);
     lone.step(Input::Requests(&mut batch));
     assert_eq!(lone.answers().len(), 1);
+}
+
+#[test]
+fn the_least_windows_of_a_large_cluster_come_to_as_much_as_those_of_sixteen_cores() {
+    for (cores, all_mebibytes) in [(1, 3), (16, 16), (128, 16)] {
+        let placement = Placement::new((1..=3).map(NodeId).collect(), SHARDS).expect("a layout");
+        let admission = Admission::new(&CoreConfig { cores, placement, ..config() });
+        let all_bytes = 3 * usize::from(cores) * admission.scale.window_bytes_min(Kind::Heavy);
+        assert_eq!(all_bytes.div_ceil(1 << 20), all_mebibytes);
+    }
 }
 
 #[test]
