@@ -282,6 +282,7 @@ impl Core {
     fn take_requests(&mut self, now: Now, batch: &mut RequestBatch, outputs: &mut Outputs) {
         let deadline = Nanos(now.monotonic.0 + self.config.request_deadline.0);
         self.announce_requests(batch);
+        self.work.note_requests(batch.requests().len());
         let mut warmed = 0;
         for number in 0..batch.requests().len() {
             let request = batch.requests()[number];
@@ -560,6 +561,7 @@ impl Core {
             }
             ordinal += 1;
         }
+        self.work.note_requests(ordinal as usize);
         // The answers may wait for a release that waits at the origin for a receipt, and nodes of
         // earlier builds ask for none.
         if from.node != self.own.node

@@ -68,6 +68,7 @@ impl Courier<'_> {
             Origin::Local(token) => outcome.push_to(self.replies, token),
             Origin::Remote { to, batch, ordinal } => {
                 if let Some(frame) = self.outbox.reply_frame(to, value_len) {
+                    self.work.note_answer(value_len);
                     let item = ReplyItem::of(ordinal, outcome);
                     frame.reply(RepliesHeader { shard, batch, view }, &item);
                 }

@@ -35,6 +35,8 @@ use crate::store::Ahead;
 
 /// Ticks after which an unconfirmed round is tried again.
 const RETRY_TICKS: u32 = 3;
+/// Reads of one batch: a turn can end only between two.
+const BATCH_READS_MAX: usize = 256;
 /// Batches whose memory is kept.
 const SPARES_MAX: usize = 8;
 
@@ -158,6 +160,12 @@ struct Pending {
     batch: ReadBatch,
 }
 
+impl Pending {
+    fn may_run(&self, applied: Index) -> bool {
+        matches!(self.stage, Stage::Confirmed(index) if index <= applied)
+    }
+}
+
 /// Confirmed reads that have found their keys due.
 #[derive(Debug)]
 pub struct Due {
@@ -232,7 +240,8 @@ impl Reads {
             .take_while(|pending| pending.stage == Stage::Gathering && pending.barred_by.is_none())
             // What it has to follow may wait for an entry that has been applied since.
             .take_while(|pending| !parcel.ordered || pending.not_before <= not_before)
-            .find(|pending| pending.not_before == not_before);
+            .find(|pending| pending.not_before == not_before)
+            .filter(|pending| pending.batch.len() < BATCH_READS_MAX);
         match open {
             Some(pending) => pending.batch.push(parcel),
             None => {
@@ -344,11 +353,14 @@ impl Reads {
         Some(Confirmed { asked_at: round.asked_at, reads })
     }
 
+    /// Whether there is a [next](Self::next_runnable).
+    pub fn has_runnable(&self, applied: Index) -> bool {
+        self.pending.iter().any(|pending| pending.may_run(applied))
+    }
+
     /// The next batch that may run now that `applied` is applied, and what bars it.
     pub fn next_runnable(&mut self, applied: Index) -> Option<(ReadBatch, Option<(Index, Term)>)> {
-        let place = self.pending.iter().position(
-            |pending| matches!(pending.stage, Stage::Confirmed(index) if index <= applied),
-        )?;
+        let place = self.pending.iter().position(|pending| pending.may_run(applied))?;
         self.pending.remove(place).map(|pending| (pending.batch, pending.barred_by))
     }
 

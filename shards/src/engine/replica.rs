@@ -688,13 +688,13 @@ impl Replica {
             } else {
                 self.apply(now, courier);
             }
-            self.run_reads(now, courier);
+            let has_reads_left = self.run_reads(now, courier);
             self.run_follower_reads(courier);
             self.note_office(courier);
             if !has_ready || !self.has_to_go_on() {
                 // What could not be proposed in this pass waits for whatever has kept it back.
                 let is_news = was_paced || !wanted_stamp && self.reads.wants_stamp();
-                return self.has_to_apply() || is_news && self.has_to_propose();
+                return has_reads_left || self.has_to_apply() || is_news && self.has_to_propose();
             }
         }
         true

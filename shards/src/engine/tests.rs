@@ -3,7 +3,7 @@
 use raft::eraftpb::EntryType;
 
 use super::Core;
-use super::frames::{FrameBuilder, Message, Messages, RepliesHeader};
+use super::frames::{FrameBuilder, Message, Messages, RepliesHeader, RequestFlags, RequestsHeader};
 use super::journal::Journal;
 use crate::collections::{Action, Call, Kind, push_element};
 use crate::command::{
@@ -186,6 +186,74 @@ fn a_turn_hands_out_a_bounded_amount_however_often_a_value_is_asked_for() {
     let reads = Command { key: b"", operation: read_together(&commands).expect("reads") };
     assert_eq!(turn(&reads, 100), [23, 77, 0]);
     assert_eq!(turn(&reads, 1), [1, 0, 0]);
+}
+
+/// Gives `engine` so many times the same command for a shard, as from a sibling.
+fn forward(engine: &mut Core, now: Now, shard: ShardId, command: &Command<'_>, times: usize) {
+    let (mut frame, mut encoded) = (FrameBuilder::default(), Vec::new());
+    command.encode(&mut encoded);
+    let items = std::iter::repeat_n((RequestFlags::new(false), &encoded[..]), times);
+    frame.requests(RequestsHeader { shard, batch: 1, oldest: 1 }, items);
+    let (bytes, _) = frame.take(Vec::new());
+    let from = Address { node: NodeId(1), core: CoreIndex(1) };
+    engine.step(now, Input::Frame { from, bytes: &bytes }, &mut Outputs::default());
+}
+
+/// Ends a turn. Returns how many requests of other cores it has answered, by shard.
+fn answers_of_turn(engine: &mut Core, now: Now) -> [usize; 2] {
+    let (mut outputs, mut counts) = (Outputs::default(), [0; 2]);
+    engine.step(now, Input::EndOfTurn, &mut outputs);
+    for message in outputs.frames.iter().flat_map(|frame| Messages::new(&frame.bytes)) {
+        if let Ok(Message::Replies(header, mut items)) = message {
+            while let Some(Ok(item)) = items.next_reply() {
+                assert_eq!(item.status, Status::Ok);
+                counts[usize::from(header.shard.0)] += 1;
+            }
+        }
+    }
+    counts
+}
+
+#[test]
+fn a_shard_that_always_has_more_to_apply_than_a_turn_does_keeps_no_other_from_it() {
+    let (mut engine, now) = lone_leader_of(2);
+    let write = set(b"value", Expiry::Never);
+    forward(&mut engine, now, ShardId(0), &write, 100_000);
+    assert!(answers_of_turn(&mut engine, now)[0] < 25_000);
+    forward(&mut engine, now, ShardId(1), &write, 1);
+    let turns = [(); 3].map(|()| answers_of_turn(&mut engine, now));
+    assert!(turns[2][0] > 0, "the first has no more to do");
+    assert_eq!(turns[0][1] + turns[1][1], 1);
+}
+
+#[test]
+fn a_turn_that_takes_many_reads_applies_as_much_more() {
+    let applied_beside = |reads| {
+        let (mut engine, now) = lone_leader_of(2);
+        let (write, read) = (set(b"value", Expiry::Never), Operation::Get { peek: true });
+        forward(&mut engine, now, ShardId(1), &write, 1);
+        forward(&mut engine, now, ShardId(0), &write, 100_000);
+        answers_of_turn(&mut engine, now);
+        forward(&mut engine, now, ShardId(1), &Command { key: b"key", operation: read }, reads);
+        answers_of_turn(&mut engine, now)[0]
+    };
+    assert!(applied_beside(1) < 8_000 && applied_beside(8_000) >= 16_000);
+}
+
+#[test]
+fn reads_of_many_cores_are_answered_in_several_turns_and_hold_up_no_other_shard() {
+    const VALUE_BYTES: usize = 8 << 10;
+    let (mut engine, now) = lone_leader_of(2);
+    let read = Command { key: b"key", operation: Operation::GetStart { halvings: 7, peek: true } };
+    for shard in [0, 1].map(ShardId) {
+        forward(&mut engine, now, shard, &set(&[7; VALUE_BYTES], Expiry::Never), 1);
+    }
+    answers_of_turn(&mut engine, now);
+    forward(&mut engine, now, ShardId(0), &read, 10_000);
+    forward(&mut engine, now, ShardId(1), &read, 1);
+    let turns = [(); 3].map(|()| answers_of_turn(&mut engine, now));
+    assert!(turns[0][0] * VALUE_BYTES < 40 << 20 && turns[0][1] == 1, "{turns:?}");
+    assert_eq!(turns.iter().map(|counts| counts[0]).sum::<usize>(), 10_000);
 }
 
 #[test]

@@ -6,13 +6,16 @@
 //! and not by a clock, so that the same inputs still give the same outputs. What is left over is
 //! taken up by the next turn, which follows soon.
 //!
-//! Two things are held back. *Applying*: replicas that got nothing of a turn's share come first in
-//! the next one. *Removing* for its own sake: shards in which more is to expire or to evict queue,
-//! and now and then the leader of one of them may propose an entry for no other reason; not while
-//! applying lags behind. What is removed is out of sight already, or only too much, so there is
-//! time: as fast as it could be done it would take the CPU from those who are waiting. Messages,
-//! proposals of commands and what goes to the log do not wait, so that no election depends on how
-//! much there is to do.
+//! Three things are held back. *Applying*: replicas that got nothing of a turn's share come first
+//! in the next one. The share grows with the requests that the turn has taken, or a core that is
+//! kept busy with reads would fall ever further behind its leaders. *Reads*, once other cores have
+//! been answered much: each of those bounds what it asks, but there may be hundreds of them.
+//! *Removing* for its own sake: shards in which more is to expire or to evict queue, and now and
+//! then the leader of one of them may propose an entry for no other reason; not while applying lags
+//! behind. What is removed is out of sight already, or only too much, so there is time: as fast as
+//! it could be done it would take the CPU from those who are waiting. Messages, proposals of
+//! commands and what goes to the log do not wait, so that no election depends on how much there is
+//! to do.
 //!
 //! Followers that have gathered entries which nobody waits for (`replica/backlog.rs`) share one
 //! *spare part* of each turn, so that they do not all apply in the same.
@@ -31,6 +34,11 @@ use crate::reply::Status;
 /// removal of an entry: some three tenths of a microsecond when memory is cold, and up to a whole
 /// one where several nodes share a CPU and its caches.
 const UNITS_PER_TURN: u64 = 2_048;
+/// A turn that has taken many requests may apply so many units for each, up to a bound.
+const UNITS_PER_REQUEST: u64 = 2;
+const UNITS_PER_TURN_MAX: u64 = 8 * UNITS_PER_TURN;
+/// What a turn answers other cores before it leaves reads to the next, in units (32 MiB).
+const ANSWER_UNITS_PER_TURN: u64 = 32 << 10;
 /// A unit for so many bytes of an entry, since values are copied and hashed.
 const BYTES_PER_UNIT: u64 = 1_024;
 /// How often a core has an entry to apply that is there for no other reason than that there is more
@@ -52,6 +60,9 @@ const COUNTED_BYTES_MIN: usize = 128;
 #[derive(Debug)]
 pub struct Work {
     units: u64,
+    /// Requests that were taken for the next turn.
+    requests: u64,
+    answer_units: u64,
     /// Bytes of values that were handed out in this turn.
     value_bytes: usize,
     looked_at_bytes: u64,
@@ -59,6 +70,10 @@ pub struct Work {
     has_spare_part: bool,
     /// Shards that were refused in this turn.
     hungry: Vec<ShardId>,
+    /// Whether the share was used up before the part of the turn that goes on now.
+    was_used_up: bool,
+    /// The shard that has used it up, and was refused more.
+    greedy: Option<ShardId>,
     /// Shards that have more to remove.
     removals: VecDeque<ShardId>,
     /// When the next of them may go on.
@@ -72,22 +87,44 @@ impl Work {
     pub fn new(replicas: usize) -> Self {
         Work {
             units: 0,
+            requests: 0,
+            answer_units: 0,
             value_bytes: 0,
             looked_at_bytes: 0,
             has_refused: false,
             has_spare_part: false,
             hungry: Vec::new(),
+            was_used_up: false,
+            greedy: None,
             removals: VecDeque::new(),
             next_removal: Nanos(0),
             removal_interval: Nanos(REMOVAL_INTERVAL.0 * replicas as u64),
         }
     }
 
-    /// A turn begins. Adds the shards that come first, as they got nothing in the last.
+    /// So many requests of this core's connections, or of another core, were taken.
+    pub fn note_requests(&mut self, requests: usize) {
+        self.requests += requests as u64;
+    }
+
+    /// A turn begins. Adds the shards that come first, as they were refused in the last.
     pub fn begin_turn(&mut self, first: &mut Vec<ShardId>) {
-        self.units = UNITS_PER_TURN;
-        self.has_spare_part = true;
+        let requests = std::mem::take(&mut self.requests);
+        self.units = (UNITS_PER_REQUEST * requests).clamp(UNITS_PER_TURN, UNITS_PER_TURN_MAX);
+        (self.has_spare_part, self.was_used_up, self.answer_units) = (true, false, 0);
         first.append(&mut self.hungry);
+        first.extend(self.greedy.take());
+    }
+
+    /// Another core was answered, with a value of so many bytes.
+    #[inline]
+    pub fn note_answer(&mut self, value_bytes: usize) {
+        self.answer_units += 1 + value_bytes as u64 / BYTES_PER_UNIT;
+    }
+
+    /// Whether a replica that has run one batch of reads leaves further ones to the next turn.
+    pub fn has_answered_enough(&self) -> bool {
+        self.answer_units >= ANSWER_UNITS_PER_TURN
     }
 
     /// Counts a value of so many bytes with which `operation` is to be answered.
@@ -149,12 +186,14 @@ impl Work {
         self.units = self.units.saturating_sub(units);
     }
 
-    /// Ends a shard's part of the turn. Says whether it was refused something: then it comes first
-    /// in the next turn.
+    /// Ends a shard's part of the turn. Says whether it was refused something: then it is among the
+    /// first in the next turn, and the last of those if it has had something in this one.
     pub fn end_part(&mut self, shard: ShardId) -> bool {
         let was_refused = std::mem::take(&mut self.has_refused);
-        if was_refused {
-            self.hungry.push(shard);
+        match std::mem::replace(&mut self.was_used_up, self.units == 0) {
+            _ if !was_refused => {}
+            true => self.hungry.push(shard),
+            false => self.greedy = Some(shard),
         }
         was_refused
     }
@@ -176,7 +215,7 @@ impl Work {
 
     /// When a turn is due for what was left over, if anything was.
     pub fn next_turn(&self, now: Nanos) -> Option<Nanos> {
-        match (self.hungry.is_empty(), self.removals.is_empty()) {
+        match (self.hungry.is_empty() && self.greedy.is_none(), self.removals.is_empty()) {
             (false, _) => Some(now),
             (true, false) => Some(self.next_removal.max(now)),
             (true, true) => None,

@@ -297,9 +297,10 @@ impl Replica {
         Ok(())
     }
 
-    pub(super) fn run_reads(&mut self, now: Now, courier: &mut Courier<'_>) {
+    /// Runs the reads that may. Returns whether it has left some to the next turn.
+    pub(super) fn run_reads(&mut self, now: Now, courier: &mut Courier<'_>) -> bool {
         if !self.leads() || self.withholds() {
-            return;
+            return false;
         }
         for due in self.reads.take_due(self.applied.0) {
             self.run_batch(due.running, &due.batch, due.barred_by, courier);
@@ -313,7 +314,11 @@ impl Replica {
             let running = *running.get_or_insert_with(|| self.clock.running(now));
             self.run_batch(running, &batch, barred_by, courier);
             self.reads.recycle(batch);
+            if courier.work.has_answered_enough() {
+                return self.reads.has_runnable(self.applied.0);
+            }
         }
+        false
     }
 
     /// Runs reads, which `barred_by` bars, at the applied state and as of shard time `running`.
