@@ -103,6 +103,7 @@ impl Rest {
         if self.bell.has_rung() {
             shared.siblings_rang.raise();
             shared.sockets.look(Duration::ZERO);
+            self.look_at_disk();
             return Look::Found;
         }
         let span = if may_sleep { left.min(SLEEP_MAX) } else { Duration::ZERO };
@@ -118,10 +119,15 @@ impl Rest {
         let sleeps = !span.is_zero() && self.bell.fall_asleep();
         let look = shared.sockets.look(if sleeps { span } else { Duration::ZERO });
         self.bell.wake_up();
+        self.look_at_disk();
+        look
+    }
+
+    /// Its descriptor may stand behind those of thousands of clients.
+    fn look_at_disk(&self) {
         if let Some(disk) = &self.disk {
             disk.look();
         }
-        look
     }
 }
 

@@ -14,6 +14,10 @@
 //! Where several connections have something to receive at once, it is received for them here, with
 //! one call as well ([`reception`](super::reception)).
 //!
+//! The kernel tells of descriptors in the order in which they became ready. Those of other nodes
+//! must not wait behind ten thousand clients, so they are in a second set as well, which is looked
+//! at when the first has more than one call tells of.
+//!
 //! Invariants: at most one task waits for one direction of a socket; a place belongs to one
 //! registration at a time, and an event of a former one is recognised by its generation.
 
@@ -41,6 +45,7 @@ const ARRIVALS: EventFlags = EventFlags::IN.union(EventFlags::RDHUP).union(Event
 #[derive(Debug)]
 pub struct ReadySet {
     epoll: OwnedFd,
+    urgent: OwnedFd,
     places: RefCell<Places>,
     reception: RefCell<Reception>,
 }
@@ -126,7 +131,13 @@ impl ReadySet {
     /// If the kernel has no descriptor for it.
     pub fn new() -> io::Result<Rc<Self>> {
         let epoll = epoll::create(CreateFlags::CLOEXEC)?;
-        Ok(Rc::new(ReadySet { epoll, places: RefCell::default(), reception: RefCell::default() }))
+        let urgent = epoll::create(CreateFlags::CLOEXEC)?;
+        Ok(Rc::new(ReadySet {
+            epoll,
+            urgent,
+            places: RefCell::default(),
+            reception: RefCell::default(),
+        }))
     }
 
     /// Registers a descriptor, which must be closed when the registration is dropped.
@@ -187,7 +198,24 @@ impl ReadySet {
         reception.receive(|number, arrived| {
             places.all[number as usize].arrived = Some(arrived);
         });
+        if events.len() == EVENTS_MAX {
+            self.wake_urgent(&mut places);
+        }
         if events.is_empty() { Look::Nothing } else { Look::Found }
+    }
+
+    /// What they have received since may wake them for nothing. The first set tells of their ends.
+    #[cold]
+    fn wake_urgent(&self, places: &mut Places) {
+        let mut events = [MaybeUninit::<Event>::uninit(); EVENTS_MAX];
+        let at_once = Some(&Timespec { tv_sec: 0, tv_nsec: 0 });
+        let Ok((events, _)) = epoll::wait(&self.urgent, &mut events, at_once) else { return };
+        for data in events.iter().map(|event| event.data.u64()) {
+            let place = places.all.get_mut(data as u32 as usize);
+            if let Some(place) = place.filter(|place| place.generation == (data >> 32) as u32) {
+                place.arrivals.raise(false);
+            }
+        }
     }
 }
 
@@ -206,6 +234,13 @@ impl Registration {
             places.all[self.number as usize].arrivals.poll(context)
         })
         .await;
+    }
+
+    /// From now on what comes on `socket`, whose registration this is, is told of by the next look,
+    /// however many others are ready. Where the kernel has no memory for that, it has its turn.
+    pub fn make_urgent(&self, socket: impl AsFd) {
+        let data = self.data(&self.set.places.borrow());
+        let _ = epoll::add(&self.set.urgent, socket, data, ARRIVALS);
     }
 
     /// From now on receives from `socket`, whose registration this is, before the task that waits
@@ -335,6 +370,8 @@ mod tests {
     use std::io::{Read, Write};
     use std::net::TcpStream;
 
+    use rustix::event::{PollFd, PollFlags, poll};
+
     use super::*;
     use crate::net::runtime::on_an_executor;
     use crate::net::stream::{Stream, Transfer, Transport, socket_pair};
@@ -362,6 +399,26 @@ mod tests {
             near.readable().await;
             assert_eq!(receive(&near), Transfer::End);
         });
+    }
+
+    #[test]
+    fn an_urgent_socket_is_told_of_at_once_although_many_were_ready_before_it() {
+        let set = ReadySet::new().expect("a set");
+        let pairs: Vec<_> = (0..EVENTS_MAX + 2).map(|_| pair(&set)).collect();
+        let (usual, urgent) = (&pairs[EVENTS_MAX].0, &pairs[EVENTS_MAX + 1].0);
+        urgent.make_urgent();
+        for (near, far) in &pairs {
+            (&*far).write_all(b"x").expect("written");
+            // A wait of the test's own, since the set is not to be looked at yet.
+            let mut waited = [PollFd::new(&near.socket, PollFlags::IN)];
+            let deadline = Timespec { tv_sec: 20, tv_nsec: 0 };
+            assert_eq!(poll(&mut waited, Some(&deadline)), Ok(1));
+        }
+        set.look(Duration::ZERO);
+        let is_told = |stream: &Stream| {
+            set.places.borrow().all[stream.registration.number as usize].arrivals.is_raised
+        };
+        assert_eq!([usual, urgent].map(is_told), [false, true]);
     }
 
     #[test]

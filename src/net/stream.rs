@@ -134,6 +134,11 @@ impl Stream {
         protection.is_some_and(|protection| protection.borrow().is_shaking_hands())
     }
 
+    /// Has what comes on it heard before the clients that were ready earlier.
+    pub fn make_urgent(&self) {
+        self.registration.make_urgent(&self.socket);
+    }
+
     /// Lets the next wait for something to receive end at once.
     pub fn look_again(&self) {
         self.registration.wake_behind_others();

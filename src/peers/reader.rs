@@ -49,6 +49,7 @@ pub async fn read_bulk_lane(shared: &Shared, from: Address, stream: &Rc<Stream>)
 }
 
 async fn receive_frames(shared: &Shared, from: Address, stream: &Rc<Stream>) -> End {
+    stream.make_urgent();
     let mut reader = Reader { from, input: Input::default(), long: None };
     loop {
         let is_heard = shared.state.borrow().peers.listens_to(from, stream);
