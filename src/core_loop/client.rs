@@ -33,7 +33,7 @@ use super::corks::CORKED_BYTES_MAX;
 use super::handshakes::Party;
 use super::held_input::{HeldInput, Source};
 use super::linger::linger;
-use super::shares::{SHARE_BYTES, Standing};
+use super::shares::{MANY_REQUESTS, SHARE_BYTES, Standing};
 use super::shedding::Shedding;
 use super::signal::Signal;
 use super::state::{Congestion, Lent};
@@ -517,6 +517,7 @@ impl Client {
         );
         self.standing = match next {
             Next::Share => Standing::Queued,
+            _ if asked >= MANY_REQUESTS => Standing::Behind,
             _ if asked > 0 && (next == Next::Again || self.is_blocked) => Standing::Behind,
             _ if asked > 0 || next == Next::Readable => Standing::Even,
             _ => self.standing,

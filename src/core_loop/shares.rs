@@ -34,6 +34,9 @@ const CALLS_PER_TURN: usize = 16;
 pub const SHARE_BYTES: usize = 16 << 10;
 /// How many bytes a connection may bring to a full core without having queued.
 const SMALL_BYTES: usize = 1 << 10;
+/// Who has asked so much at once has to queue the next time, although he brought all he had: one
+/// command can name thousands of keys.
+pub const MANY_REQUESTS: usize = 256;
 
 /// Connections whose sockets are made larger for being shed. The kernel's memory for all sockets is
 /// limited, and links need some of it.
@@ -45,7 +48,7 @@ pub enum Standing {
     /// It has brought all it had, as far as is known.
     #[default]
     Even,
-    /// It had more to bring than it was allowed to. Unless the core is full, it goes on.
+    /// It had more to bring than it was allowed to, or has asked much. Unless the core is full, it goes on.
     Behind,
     /// It is in the queue.
     Queued,

@@ -1,4 +1,4 @@
-//! Who is refused where `shed_after` is set, and who is not.
+//! Who is behind, and who of those is refused where `shed_after` is set.
 
 use std::io::Write;
 
@@ -93,4 +93,25 @@ fn one_connection_that_stays_behind_is_refused_although_it_does_not_fill_the_cor
 fn one_connection_whose_socket_is_emptied_again_and_again_is_not_refused() {
     assert_eq!(refused_of_one_that_is_ahead_by(1_200, usize::MAX), 0);
     assert_eq!(refused_of_one_that_is_ahead_by(5_000, 5_000), 0, "all was received at once");
+}
+
+#[test]
+fn who_names_many_keys_in_one_command_queues_for_the_next_at_a_full_core() {
+    let test = || async {
+        let shared = Plan::single().assemble().shared;
+        let keys: String = (0..1_000).map(|number| format!(" k{number}")).collect();
+        let mut clients: Vec<_> = (0..10).map(|_| open_by_hand(&shared)).collect();
+        let gathered = || shared.state.borrow().batch.requests().len();
+        for (id, far) in &mut clients {
+            let before = gathered();
+            far.write_all(format!("DEL{keys}\r\n").as_bytes()).expect("written");
+            wait_until("it is taken", || {
+                shared.read_client(*id);
+                gathered() > before
+            });
+        }
+        assert_eq!(shared.read_client(clients[0].0), Next::Share);
+    };
+    let settings = ExecutorSettings { name: "by-hand".to_owned(), cpu: None };
+    start_executor(&settings, test).expect("an executor").join().expect("the test holds");
 }
