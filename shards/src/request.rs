@@ -225,6 +225,34 @@ impl RequestBatch {
         taken.into_iter().map(|request| request.token).collect()
     }
 
+    /// Takes the first `count` requests out, into a batch of their own. The bytes of short ones
+    /// still count here until it is cleared.
+    ///
+    /// # Panics
+    /// If there are fewer, or a value is left in a buffer that was lent.
+    pub fn take_first(&mut self, count: usize) -> RequestBatch {
+        assert!(self.left.is_none(), "a batch is read before it has its buffer");
+        let mut first = RequestBatch::with_long_from(self.long_bytes_min);
+        for request in self.requests.drain(..count) {
+            let place = match request.place {
+                Place::Shared { start, end } => {
+                    let new_start = first.bytes.len() as u32;
+                    first.bytes.extend_from_slice(&self.bytes[start as usize..end as usize]);
+                    Place::Shared { start: new_start, end: first.bytes.len() as u32 }
+                }
+                Place::Own(number) => {
+                    let entry = std::mem::take(&mut self.long[number as usize]);
+                    self.long_bytes -= entry.bytes_len();
+                    first.long_bytes += entry.bytes_len();
+                    first.long.push(entry);
+                    Place::Own(first.long.len() as u32 - 1)
+                }
+            };
+            first.requests.push(Request { place, ..request });
+        }
+        first
+    }
+
     /// The requests in order.
     pub fn requests(&self) -> &[Request] {
         &self.requests
@@ -287,6 +315,23 @@ mod tests {
         let operation =
             Operation::Set { value, flags, condition, expiry: Expiry::Never, return_old: false };
         Command { key, operation }
+    }
+
+    #[test]
+    fn the_first_requests_are_taken_out_with_their_commands_and_the_others_keep_theirs() {
+        let commands = |batch: &RequestBatch| -> Vec<_> {
+            let with_bytes =
+                |request: &Request| (request.token, batch.command_bytes(request).to_vec());
+            batch.requests().iter().map(with_bytes).collect()
+        };
+        let mut batch = RequestBatch::with_long_from(3);
+        for (sequence, value) in (0..).zip(["a", "long", "b", "longer", "c", "longest", "d"]) {
+            let token = Token { sequence, ..Token::default() };
+            batch.push(ShardId(0), token, false, &set(b"key", value.as_bytes()));
+        }
+        let all = commands(&batch);
+        let parts = [batch.take_first(2), batch.take_first(3), batch];
+        assert_eq!(parts.iter().flat_map(commands).collect::<Vec<_>>(), all);
     }
 
     #[test]

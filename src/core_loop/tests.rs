@@ -3,7 +3,7 @@
 mod corks;
 mod handshakes;
 mod links;
-mod shedding;
+mod overload;
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpStream};

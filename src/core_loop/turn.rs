@@ -18,6 +18,9 @@ use crate::net::input::SCRATCH_BYTES;
 use crate::net::stream::Stream;
 use crate::peers::{Pending, Sent};
 
+/// Requests that one turn gives to the engine. One command can name a million keys, which take
+/// longer than followers wait for a sign of their leader.
+pub const TURN_REQUESTS_MAX: usize = 32 << 10;
 /// Larger buffers than this are not kept for the next turn, in bytes.
 pub const KEPT_BYTES_MAX: usize = 8 << 20;
 
@@ -89,12 +92,7 @@ impl State {
             *lateness = (*lateness).max(began - asked_for);
         }
         self.run_scripts();
-        self.shares.begin_turn(&self.batch);
-        if !self.batch.is_empty() {
-            self.count_destinations();
-            self.engine.step(self.now, Input::Requests(&mut self.batch), &mut self.outputs);
-            self.clear_batch();
-        }
+        self.hand_over_requests();
         self.step(Input::EndOfTurn);
         follow_ups.log_asked |= self.log.take(&mut self.outputs.disk);
         self.send_frames(follow_ups);
@@ -110,6 +108,24 @@ impl State {
         self.call_shares();
         self.answer_drained();
         self.end_busy();
+    }
+
+    /// Gives the engine what was gathered, or as much of it as makes a long turn.
+    fn hand_over_requests(&mut self) {
+        let is_too_much = self.batch.requests().len() > TURN_REQUESTS_MAX;
+        let rest = is_too_much.then(|| {
+            let first = self.batch.take_first(TURN_REQUESTS_MAX);
+            std::mem::replace(&mut self.batch, first)
+        });
+        self.shares.begin_turn(&self.batch);
+        if !self.batch.is_empty() {
+            self.count_destinations();
+            self.engine.step(self.now, Input::Requests(&mut self.batch), &mut self.outputs);
+            self.clear_batch();
+        }
+        if let Some(rest) = rest {
+            self.batch = rest;
+        }
     }
 
     /// Tells who waits for the end of this core's leaderships that it has come.

@@ -1,12 +1,12 @@
-//! Who is behind, and who of those is refused where `shed_after` is set.
+//! Who asks too much: what waits for a later turn, and what is refused where `shed_after` is set.
 
 use std::io::Write;
 
 use shards::ids::Nanos;
 
-use super::{Plan, get, open_by_hand, set, wait_until};
+use super::{Plan, expect, get, open_by_hand, set, wait_until};
 use crate::core_loop::client::Next;
-use crate::core_loop::turn::FollowUps;
+use crate::core_loop::turn::{FollowUps, TURN_REQUESTS_MAX};
 use crate::net::runtime::{ExecutorSettings, start_executor};
 
 #[test]
@@ -111,6 +111,33 @@ fn who_names_many_keys_in_one_command_queues_for_the_next_at_a_full_core() {
             });
         }
         assert_eq!(shared.read_client(clients[0].0), Next::Share);
+    };
+    let settings = ExecutorSettings { name: "by-hand".to_owned(), cpu: None };
+    start_executor(&settings, test).expect("an executor").join().expect("the test holds");
+}
+
+#[test]
+fn a_command_with_very_many_keys_takes_several_turns() {
+    const KEYS: usize = 2 * TURN_REQUESTS_MAX + 5;
+    let test = || async {
+        let shared = Plan::single().assemble().shared;
+        let (id, mut far) = open_by_hand(&shared);
+        let request = format!("*{}\r\n$6\r\nEXISTS\r\n{}", KEYS + 1, "$1\r\nk\r\n".repeat(KEYS));
+        let client = std::thread::spawn(move || {
+            far.write_all(&[&set("k", "v"), request.as_bytes()].concat()).expect("written");
+            expect(&mut far, format!("+OK\r\n:{KEYS}\r\n").as_bytes());
+        });
+        let mut handed_max = 0;
+        wait_until("it is answered", || {
+            shared.read_client(id);
+            let mut state = shared.state.borrow_mut();
+            let gathered = state.batch.requests().len();
+            state.turn(&mut FollowUps::default());
+            handed_max = handed_max.max(gathered.saturating_sub(state.batch.requests().len()));
+            client.is_finished()
+        });
+        client.join().expect("all keys are counted");
+        assert_eq!(handed_max, TURN_REQUESTS_MAX);
     };
     let settings = ExecutorSettings { name: "by-hand".to_owned(), cpu: None };
     start_executor(&settings, test).expect("an executor").join().expect("the test holds");
