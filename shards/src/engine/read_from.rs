@@ -163,6 +163,7 @@ impl Core {
             }
             ordinal += 1;
         }
+        self.work.note_requests(ordinal as usize);
     }
 
     /// Takes a sibling's answer to a read for its replica. Returns the token to answer.

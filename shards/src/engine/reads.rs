@@ -238,8 +238,8 @@ impl Reads {
             .iter_mut()
             .rev()
             .take_while(|pending| pending.stage == Stage::Gathering && pending.barred_by.is_none())
-            // What it has to follow may wait for an entry that has been applied since.
-            .take_while(|pending| !parcel.ordered || pending.not_before <= not_before)
+            // What it has to follow may be in any batch, and a turn may end between two.
+            .take_while(|pending| !parcel.ordered || pending.not_before == not_before)
             .find(|pending| pending.not_before == not_before)
             .filter(|pending| pending.batch.len() < BATCH_READS_MAX);
         match open {
@@ -514,6 +514,17 @@ mod tests {
         reads.push(&read(4, true), Index(5));
         reads.push(&read(5, true), Index(0));
         assert_eq!(sequences(reads.take_unbarred()), [1, 2, 3, 4, 5]);
+    }
+
+    #[test]
+    fn an_ordered_read_runs_behind_all_that_came_before_it() {
+        let mut reads = Reads::new(0);
+        reads.push(&read(1, true), Index(5));
+        reads.push(&read(2, false), Index(0));
+        reads.push(&read(3, true), Index(5));
+        reads.confirm_all(Index(5));
+        let runnable = std::iter::from_fn(|| Some(reads.next_runnable(Index(5))?.0));
+        assert_eq!(sequences(runnable), [1, 2, 3]);
     }
 
     #[test]

@@ -245,14 +245,19 @@ fn reads_of_many_cores_are_answered_in_several_turns_and_hold_up_no_other_shard(
     const VALUE_BYTES: usize = 8 << 10;
     let (mut engine, now) = lone_leader_of(2);
     let read = Command { key: b"key", operation: Operation::GetStart { halvings: 7, peek: true } };
-    for shard in [0, 1].map(ShardId) {
-        forward(&mut engine, now, shard, &set(&[7; VALUE_BYTES], Expiry::Never), 1);
-    }
+    forward(&mut engine, now, ShardId(0), &set(&[7; VALUE_BYTES], Expiry::Never), 1);
+    forward(
+        &mut engine,
+        now,
+        ShardId(1),
+        &Command { key: b"short", ..set(b"v", Expiry::Never) },
+        1,
+    );
     answers_of_turn(&mut engine, now);
     forward(&mut engine, now, ShardId(0), &read, 10_000);
-    forward(&mut engine, now, ShardId(1), &read, 1);
+    forward(&mut engine, now, ShardId(1), &Command { key: b"short", ..read }, 300);
     let turns = [(); 3].map(|()| answers_of_turn(&mut engine, now));
-    assert!(turns[0][0] * VALUE_BYTES < 40 << 20 && turns[0][1] == 1, "{turns:?}");
+    assert!(turns[0][0] * VALUE_BYTES < 40 << 20 && turns[0][1] == 300, "{turns:?}");
     assert_eq!(turns.iter().map(|counts| counts[0]).sum::<usize>(), 10_000);
 }
 

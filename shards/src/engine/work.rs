@@ -37,8 +37,10 @@ const UNITS_PER_TURN: u64 = 2_048;
 /// A turn that has taken many requests may apply so many units for each, up to a bound.
 const UNITS_PER_REQUEST: u64 = 2;
 const UNITS_PER_TURN_MAX: u64 = 8 * UNITS_PER_TURN;
-/// What a turn answers other cores before it leaves reads to the next, in units (32 MiB).
+/// What a turn answers other cores before it leaves reads to the next, in units (32 MiB),
 const ANSWER_UNITS_PER_TURN: u64 = 32 << 10;
+/// and what each shard may answer in any case.
+const ANSWER_UNITS_PER_SHARD: u64 = 2 << 10;
 /// A unit for so many bytes of an entry, since values are copied and hashed.
 const BYTES_PER_UNIT: u64 = 1_024;
 /// How often a core has an entry to apply that is there for no other reason than that there is more
@@ -63,6 +65,8 @@ pub struct Work {
     /// Requests that were taken for the next turn.
     requests: u64,
     answer_units: u64,
+    /// As many as there were before the part of the turn that goes on now.
+    others_answer_units: u64,
     /// Bytes of values that were handed out in this turn.
     value_bytes: usize,
     looked_at_bytes: u64,
@@ -89,6 +93,7 @@ impl Work {
             units: 0,
             requests: 0,
             answer_units: 0,
+            others_answer_units: 0,
             value_bytes: 0,
             looked_at_bytes: 0,
             has_refused: false,
@@ -111,7 +116,8 @@ impl Work {
     pub fn begin_turn(&mut self, first: &mut Vec<ShardId>) {
         let requests = std::mem::take(&mut self.requests);
         self.units = (UNITS_PER_REQUEST * requests).clamp(UNITS_PER_TURN, UNITS_PER_TURN_MAX);
-        (self.has_spare_part, self.was_used_up, self.answer_units) = (true, false, 0);
+        (self.has_spare_part, self.was_used_up) = (true, false);
+        (self.answer_units, self.others_answer_units) = (0, 0);
         first.append(&mut self.hungry);
         first.extend(self.greedy.take());
     }
@@ -122,9 +128,10 @@ impl Work {
         self.answer_units += 1 + value_bytes as u64 / BYTES_PER_UNIT;
     }
 
-    /// Whether a replica that has run one batch of reads leaves further ones to the next turn.
+    /// Whether a replica leaves further reads to the next turn.
     pub fn has_answered_enough(&self) -> bool {
-        self.answer_units >= ANSWER_UNITS_PER_TURN
+        self.answer_units
+            >= ANSWER_UNITS_PER_TURN.max(self.others_answer_units + ANSWER_UNITS_PER_SHARD)
     }
 
     /// Counts a value of so many bytes with which `operation` is to be answered.
@@ -189,6 +196,7 @@ impl Work {
     /// Ends a shard's part of the turn. Says whether it was refused something: then it is among the
     /// first in the next turn, and the last of those if it has had something in this one.
     pub fn end_part(&mut self, shard: ShardId) -> bool {
+        self.others_answer_units = self.answer_units;
         let was_refused = std::mem::take(&mut self.has_refused);
         match std::mem::replace(&mut self.was_used_up, self.units == 0) {
             _ if !was_refused => {}
