@@ -33,7 +33,7 @@ use super::corks::CORKED_BYTES_MAX;
 use super::handshakes::Party;
 use super::held_input::{HeldInput, Source};
 use super::linger::linger;
-use super::shares::{MANY_REQUESTS, SHARE_BYTES, Standing};
+use super::shares::{MANY_REQUESTS, SHARE_BYTES, SMALL_BYTES, Standing};
 use super::shedding::Shedding;
 use super::signal::Signal;
 use super::state::{Congestion, Lent};
@@ -517,8 +517,9 @@ impl Client {
         );
         self.standing = match next {
             Next::Share => Standing::Queued,
-            _ if asked >= MANY_REQUESTS => Standing::Behind,
             _ if asked > 0 && (next == Next::Again || self.is_blocked) => Standing::Behind,
+            _ if asked >= MANY_REQUESTS => Standing::Demanding,
+            _ if asked == 0 && self.standing == Standing::Demanding => Standing::Demanding,
             _ if asked > 0 || next == Next::Readable => Standing::Even,
             _ => self.standing,
         };
@@ -604,7 +605,7 @@ impl Client {
         // To refuse something is no work that others would have to wait for.
         if is_late {
             self.standing = Standing::Called;
-        } else if self.standing == Standing::Behind && lent.shares.is_full(lent.context.requests) {
+        } else if self.has_to_queue(lent) {
             return Next::Share;
         }
         if self.is_blocked {
@@ -659,6 +660,15 @@ impl Client {
                 self.is_broken = true;
                 Next::Close
             }
+        }
+    }
+
+    fn has_to_queue(&self, lent: &Lent<'_>) -> bool {
+        let is_full = || lent.shares.is_full(lent.context.requests);
+        match self.standing {
+            Standing::Behind => is_full(),
+            Standing::Demanding => is_full() && self.stream.unread_bytes() > SMALL_BYTES,
+            _ => false,
         }
     }
 

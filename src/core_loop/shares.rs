@@ -33,9 +33,8 @@ const CALLS_PER_TURN: usize = 16;
 /// and how many bytes each of them may bring.
 pub const SHARE_BYTES: usize = 16 << 10;
 /// How many bytes a connection may bring to a full core without having queued.
-const SMALL_BYTES: usize = 1 << 10;
-/// Who has asked so much at once has to queue the next time, although he brought all he had: one
-/// command can name thousands of keys.
+pub const SMALL_BYTES: usize = 1 << 10;
+/// Who has asked so much at once is demanding: one command can name thousands of keys.
 pub const MANY_REQUESTS: usize = 256;
 
 /// Connections whose sockets are made larger for being shed. The kernel's memory for all sockets is
@@ -48,7 +47,9 @@ pub enum Standing {
     /// It has brought all it had, as far as is known.
     #[default]
     Even,
-    /// It had more to bring than it was allowed to, or has asked much. Unless the core is full, it goes on.
+    /// It has brought all it had, and that was much. With more than a little it is behind.
+    Demanding,
+    /// It had more to bring than it was allowed to. Unless the core is full, it goes on.
     Behind,
     /// It is in the queue.
     Queued,

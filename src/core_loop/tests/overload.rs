@@ -110,7 +110,16 @@ fn who_names_many_keys_in_one_command_queues_for_the_next_at_a_full_core() {
                 gathered() > before
             });
         }
-        assert_eq!(shared.read_client(clients[0].0), Next::Share);
+        let mut ask = |number: usize, request: &[u8]| {
+            let (id, far) = &mut clients[number];
+            assert_eq!(shared.read_client(*id), Next::Readable, "it has nothing to queue for");
+            let stream = shared.state.borrow().clients.get(*id).expect("it is open").stream();
+            far.write_all(request).expect("written");
+            wait_until("it has arrived", || stream.unread_bytes() == request.len());
+            shared.read_client(*id)
+        };
+        assert_eq!(ask(0, format!("DEL{keys}\r\n").as_bytes()), Next::Share);
+        assert_eq!(ask(1, &get("k")), Next::Readable);
     };
     let settings = ExecutorSettings { name: "by-hand".to_owned(), cpu: None };
     start_executor(&settings, test).expect("an executor").join().expect("the test holds");
