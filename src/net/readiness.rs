@@ -14,8 +14,8 @@
 //! Where several connections have something to receive at once, it is received for them here, with
 //! one call as well ([`reception`](super::reception)).
 //!
-//! The kernel tells of descriptors in the order in which they became ready. Those of other nodes
-//! must not wait behind ten thousand clients, so they are in a second set as well, which is looked
+//! The kernel tells of descriptors in the order in which they became ready. What other nodes send
+//! must not wait behind ten thousand clients, so links are in a second set as well, which is looked
 //! at when the first has more than one call tells of.
 //!
 //! Invariants: at most one task waits for one direction of a socket; a place belongs to one
