@@ -256,8 +256,8 @@ pub const SETTINGS: &[Setting] = &[
         "DURATION",
         "0s",
         "A connection that has sent more than could be taken for this long, such as 250ms, \
-         is refused until it has caught up. For clients that do not slow down; 0s holds them back \
-         instead, as bulk loads expect",
+         is refused until it has caught up, or for as long again. For clients that do not slow \
+         down; 0s holds them back instead, as bulk loads expect",
     ),
     setting(
         "tick",
