@@ -17,7 +17,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use proto::peer::Settings;
-use shards::contract::{CoreConfig, Durability, SCRUB_PASS_MIN, STUB_BYTES_MIN, WINDOW_BYTES_MIN};
+use shards::contract::{
+    ARREARS_BYTES_MIN, CoreConfig, Durability, SCRUB_PASS_MIN, STUB_BYTES_MIN, WINDOW_BYTES_MIN,
+};
 use shards::ids::{Address, CoreIndex, Millis, Nanos};
 use shards::wal::LogIdentity;
 
@@ -220,6 +222,7 @@ fn engine_config(config: &NodeConfig, core: CoreIndex) -> Result<CoreConfig, Sta
         request_deadline: nanos(config.request_deadline),
         parked_bytes_max: PARKED_BYTES_MAX,
         window_bytes_min: WINDOW_BYTES_MIN,
+        arrears_bytes_min: ARREARS_BYTES_MIN,
         seed: startup::random()?,
     })
 }

@@ -54,6 +54,8 @@ pub enum ReadMode {
 pub const STUB_BYTES_MIN: usize = 16 << 10;
 /// The least window in a small cluster: as much as the longest value that travels whole.
 pub const WINDOW_BYTES_MIN: usize = 1 << 20;
+/// Default of [`CoreConfig::arrears_bytes_min`]: some tenths of a second of applying.
+pub const ARREARS_BYTES_MIN: usize = 64 << 20;
 /// Default of [`CoreConfig::scrub_pass_min`]: 5 s.
 pub const SCRUB_PASS_MIN: Nanos = Nanos(5_000_000_000);
 
@@ -108,6 +110,9 @@ pub struct CoreConfig {
     /// they take; at least one. Of writes it is less in a cluster of more than 16 cores.
     /// Writes are heavy from a 512th of it on. Default [`WINDOW_BYTES_MIN`].
     pub window_bytes_min: usize,
+    /// Bytes of committed entries that may wait to be applied on this core, however small its
+    /// stores are. Beyond them it asks its leaders to pause. Default [`ARREARS_BYTES_MIN`].
+    pub arrears_bytes_min: usize,
     /// Random seed: from the operating system in production, fixed in the simulator.
     pub seed: u64,
 }
@@ -292,6 +297,11 @@ pub enum Event {
     ClockStepped(ShardId, Millis),
     /// Writes have waited for the follower on this node, and do not for a while: it is too slow.
     LeftBehind(ShardId, NodeId),
+    /// This core has too much to apply, and asks its leaders to send no entries for now.
+    Swamped {
+        /// What is committed and not applied.
+        arrears_bytes: usize,
+    },
     /// A snapshot for this node was given up, since the disk has no room for more log without a
     /// checkpoint of the shard.
     SnapshotInterrupted(ShardId, NodeId),
@@ -523,6 +533,8 @@ pub struct ShardStatus {
     pub commit: Index,
     /// Applied index.
     pub applied: Index,
+    /// Whether applying is a quarter of a second behind, or its core has too much to apply.
+    pub is_late: bool,
     /// Live entries.
     pub keys: u64,
     /// Accounted bytes.

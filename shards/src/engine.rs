@@ -52,7 +52,7 @@ use self::homes::{Home, Member, send_formation};
 use self::journal::{Journal, Waiting};
 use self::outbox::Outbox;
 use self::raft_messages::Plain;
-use self::replica::{Persisting, Replica, SpareLogBytes};
+use self::replica::{ArrearsLimit, Persisting, Replica, SpareLogBytes};
 use self::router::{Parked, Router};
 use self::siblings::SiblingReads;
 use self::transfers::Transfers;
@@ -118,6 +118,7 @@ pub struct Core {
     transfers: Transfers,
     /// As of the last tick.
     spare_log_bytes: SpareLogBytes,
+    arrears_limit: ArrearsLimit,
     refusals: Refusals,
     siblings: SiblingReads,
     counts: ReadCounts,
@@ -196,6 +197,7 @@ impl Core {
             ),
             transfers: Transfers::new(random.next()),
             spare_log_bytes: SpareLogBytes::default(),
+            arrears_limit: ArrearsLimit::default(),
             refusals: Refusals::new(),
             siblings: SiblingReads::new(config.parked_bytes_max, random.next()),
             counts: ReadCounts::default(),

@@ -123,16 +123,19 @@ struct Logged {
     term: u64,
     entry_type: EntryType,
     data: Data,
+    /// The sum of its bytes and of those in front of it, from some beginning. It may wrap.
+    end_bytes: usize,
 }
 
 impl Logged {
     fn take(entry: &mut Entry) -> Self {
         let (index, term, entry_type) = (entry.index, entry.term, entry.entry_type());
-        Logged { index, term, entry_type, data: Data::Own(std::mem::take(&mut entry.data)) }
+        let data = Data::Own(std::mem::take(&mut entry.data));
+        Logged { index, term, entry_type, data, end_bytes: 0 }
     }
 
     fn borrow(&self) -> EntryRef<'_> {
-        let &Logged { index, term, entry_type, ref data } = self;
+        let &Logged { index, term, entry_type, ref data, .. } = self;
         EntryRef { index, term, entry_type, data }
     }
 
@@ -155,6 +158,8 @@ struct State {
     /// stays true whatever entries are taken away.
     latest_term: (u64, u64),
     bytes: usize,
+    /// That of the last entry. It is here since the entry has left the caches.
+    end_bytes: usize,
     applied: (u64, u64),
     /// Data of entries that raft-rs has, or may take, as stubs, and has not yet handed out to be
     /// appended; by index and term.
@@ -178,13 +183,16 @@ impl State {
         while self.last_index() >= first {
             if let Some(entry) = self.entries.pop_back() {
                 self.bytes -= entry.bytes();
+                self.end_bytes = self.end_bytes.wrapping_sub(entry.bytes());
             }
         }
-        for entry in entries {
+        for mut entry in entries {
             if entry.term != self.latest_term.1 {
                 self.latest_term = (entry.index, entry.term);
             }
             self.bytes += entry.bytes();
+            self.end_bytes = self.end_bytes.wrapping_add(entry.bytes());
+            entry.end_bytes = self.end_bytes;
             self.entries.push_back(entry);
         }
     }
@@ -467,6 +475,18 @@ impl RaftLog {
         self.inner.state.borrow().bytes
     }
 
+    /// The same of those behind `behind` and up to `last`, as far as the log goes.
+    pub fn bytes_between(&self, behind: Index, last: Index) -> usize {
+        let state = self.inner.state.borrow();
+        let last = Index(last.0.min(state.last_index()));
+        match (state.entry(Index(behind.0 + 1)), state.entry(last)) {
+            (Some(first), Some(end)) if behind < last => {
+                first.bytes() + end.end_bytes.wrapping_sub(first.end_bytes)
+            }
+            _ => 0,
+        }
+    }
+
     /// Index of the last entry that was cut away.
     pub fn base(&self) -> Index {
         Index(self.inner.state.borrow().base.0)
@@ -632,6 +652,10 @@ mod tests {
                 let term = log.with_entry(index, |entry| Term(entry.term));
                 assert_eq!(log.term_at(index), term, "step {step}, index {index}");
             }
+            let (behind, up_to) = (first - 1 + below(3), first + below(9));
+            let count = up_to.min(log.last().0).saturating_sub(behind) as usize;
+            let bytes = log.bytes_between(Index(behind), Index(up_to));
+            assert_eq!(bytes, count * (10 + ENTRY_OVERHEAD_BYTES), "step {step}");
             assert_eq!(first.checked_sub(2).and_then(|cut| log.term_at(Index(cut))), None);
         }
     }

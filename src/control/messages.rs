@@ -75,6 +75,8 @@ pub struct CoreCounters {
     pub delayed_commands: u64,
     /// Times that writes have ceased to wait for a follower.
     pub followers_left_behind: u64,
+    /// Times that this core had so much to apply that it asked its leaders to pause.
+    pub swampings: u64,
     /// Snapshots of other nodes that replicas of this core have taken over.
     pub snapshots_restored: u64,
     /// Of the commands taken, the ones whose shard lives on another core of this node.

@@ -48,6 +48,7 @@ const CORE_METRICS: &[CoreMetric] = &[
     ("followers_left_behind_total", Kind::Counter, "Followers too slow to be waited for.", |c| {
         c.followers_left_behind
     }),
+    ("swamped_total", Kind::Counter, "Times that there was too much to apply.", |c| c.swampings),
     ("snapshots_restored_total", Kind::Counter, "Snapshots taken over from leaders.", |c| {
         c.snapshots_restored
     }),

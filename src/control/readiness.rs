@@ -101,6 +101,7 @@ fn replica_reason(status: &ShardStatus, told_lag: u64) -> Option<String> {
         }
     }
     match status.role {
+        Role::Follower if status.is_late => Some(format!("shard {shard} is late with applying")),
         Role::Leader | Role::Follower if lag <= LAG_MAX => None,
         Role::Leader | Role::Follower => Some(format!("shard {shard} lacks {lag} entries")),
         Role::Candidate => Some(format!("shard {shard} seeks election")),

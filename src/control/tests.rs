@@ -58,6 +58,8 @@ struct Script {
     follower_lag: Option<u64>,
     /// What leaders have committed, if not what they have themselves.
     leader_commit: Option<Index>,
+    /// A node whose replicas are late with applying.
+    late: Option<NodeId>,
     is_slow_to_confirm: bool,
 }
 
@@ -93,6 +95,7 @@ fn report(config: &NodeConfig, core: CoreIndex, script: &Script) -> CoreReport {
             leader: view(shard),
             commit: script.leader_commit.filter(|_| leads).unwrap_or(Index(90)),
             applied: Index(90),
+            is_late: script.late == Some(config.node),
             keys: 7,
             bytes: 700,
             bytes_max: 1 << 20,
@@ -414,6 +417,14 @@ fn a_node_that_lacks_entries_by_the_word_of_the_leaders_is_not_ready() {
     while cluster.get(2, "/readyz").0 != 200 {
         assert!(Instant::now() < deadline, "it is ready again");
     }
+}
+
+#[test]
+fn a_node_that_is_late_with_applying_few_long_entries_is_not_ready() {
+    let cluster = cluster();
+    locked(&cluster.script).late = Some(NodeId(2));
+    let (status, text) = cluster.get(2, "/readyz");
+    assert!(status == 503 && text.contains("shard 0 is late with applying"), "{text}");
 }
 
 #[test]

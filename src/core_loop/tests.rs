@@ -16,7 +16,8 @@ use proto::notes::{Wait, Waiter};
 use proto::peer::Settings;
 use shards::collections::Kind;
 use shards::contract::{
-    CoreConfig, Durability, ReadMode, SCRUB_PASS_MIN, STUB_BYTES_MIN, WINDOW_BYTES_MIN,
+    ARREARS_BYTES_MIN, CoreConfig, Durability, ReadMode, SCRUB_PASS_MIN, STUB_BYTES_MIN,
+    WINDOW_BYTES_MIN,
 };
 use shards::ids::{Address, CoreIndex, Millis, Nanos, NodeId};
 use shards::placement::Placement;
@@ -186,6 +187,7 @@ impl Plan {
             scrub_pass_min: SCRUB_PASS_MIN,
             parked_bytes_max: 16 << 20,
             window_bytes_min: WINDOW_BYTES_MIN,
+            arrears_bytes_min: ARREARS_BYTES_MIN,
             // A replica's identity is drawn from it, and must never be that of an earlier life.
             seed: crate::startup::random().expect("randomness"),
         }

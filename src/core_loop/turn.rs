@@ -243,6 +243,10 @@ impl State {
                     self.counters.followers_left_behind += 1;
                     tracing::warn!(%shard, %node, "writes wait no longer for a slow follower");
                 }
+                Event::Swamped { arrears_bytes } => {
+                    self.counters.swampings += 1;
+                    tracing::warn!(arrears_bytes, "too much to apply: leaders are asked to pause");
+                }
                 Event::SnapshotInterrupted(shard, node) => {
                     tracing::warn!(%shard, %node, "a snapshot begins anew: little room on disk");
                 }

@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::FallocateFlags;
 use shards::contract::{
-    CoreConfig, Durability, ReadMode, SCRUB_PASS_MIN, STUB_BYTES_MIN, WINDOW_BYTES_MIN,
+    ARREARS_BYTES_MIN, CoreConfig, Durability, ReadMode, SCRUB_PASS_MIN, STUB_BYTES_MIN,
+    WINDOW_BYTES_MIN,
 };
 use shards::ids::{CoreIndex, Millis, Nanos, NodeId};
 use shards::placement::Placement;
@@ -279,6 +280,7 @@ fn engine(cores: u16, shards: u16) -> CoreConfig {
         scrub_pass_min: SCRUB_PASS_MIN,
         parked_bytes_max: 1 << 20,
         window_bytes_min: WINDOW_BYTES_MIN,
+        arrears_bytes_min: ARREARS_BYTES_MIN,
         seed: 1,
     }
 }

@@ -119,6 +119,7 @@ impl Courier<'_> {
             self.send_snapshot(replica, shard, address, &message);
             return;
         }
+        replica.tell_arrears(&mut message);
         replica.leave_out_acknowledged(&mut message);
         if self.outbox.reaches(address) && replica.set_position(&mut message) {
             let lane = replica.lane(&mut message);

@@ -22,6 +22,7 @@
 //! - work for a shard that nothing has happened to.
 
 mod apply;
+mod arrears;
 mod backlog;
 mod claims;
 mod comparison;
@@ -52,6 +53,8 @@ use std::collections::{BTreeSet, VecDeque};
 use raft::eraftpb::{HardState, Message};
 use raft::{Config, RawNode, ReadOnlyOption, StateRole};
 
+use self::arrears::ArrearsBook;
+pub use self::arrears::ArrearsLimit;
 use self::backlog::Backlog;
 use self::claims::Claims;
 use self::comparison::Comparison;
@@ -162,6 +165,7 @@ pub struct Replica {
     /// Whether it may propose one such entry.
     removal_allowed: bool,
     backlog: Backlog,
+    arrears: ArrearsBook,
     /// Touches that may still be proposed, or sent to the leader, in this tick.
     touch_allowance: usize,
     /// Ticks for which touches have waited that no command took along.
@@ -234,8 +238,8 @@ fn raft_config(me: ReplicaId, applied: Index, election_ticks: usize, replication
         check_quorum: true,
         pre_vote: true,
         min_election_tick: election_ticks,
-        // Exclusive: the highest lot, and the tick that a mute replica adds.
-        max_election_tick: election_ticks + 2 * replication + 3,
+        // Exclusive: the last place of a replica that is late, and the tick that a mute one adds.
+        max_election_tick: election_ticks + 4 * replication + 2,
         read_only_option: match defect::is(Defect::LeaseOfRaftRs) {
             true => ReadOnlyOption::LeaseBased,
             false => ReadOnlyOption::Safe,
@@ -332,6 +336,7 @@ impl Replica {
             formation,
             recorded: raw.raft.hard_state(),
             durable_term: Term(raw.raft.term),
+            arrears: ArrearsBook::new(log.last()),
             raw,
             log,
             store: Box::new(Store::new(settings)),
@@ -682,8 +687,9 @@ impl Replica {
             self.ask_leader(courier);
             self.follow_commit();
             let has_ready = self.has_ready();
-            // raft-rs has the members of a snapshot at once: no older change must be applied then.
-            if has_ready && (!self.backlog.is_full() || self.raw.raft.snap().is_some()) {
+            // More may be committed behind a full backlog, and is ready once that has room.
+            let has_more = has_ready || self.backlog.is_full();
+            if has_ready {
                 self.work_off_ready(now, journal, courier);
             } else {
                 self.apply(now, courier);
@@ -691,7 +697,7 @@ impl Replica {
             let has_reads_left = self.run_reads(now, courier);
             self.run_follower_reads(courier);
             self.note_office(courier);
-            if !has_ready || !self.has_to_go_on() {
+            if !has_more || !self.has_to_go_on() {
                 // What could not be proposed in this pass waits for whatever has kept it back.
                 let is_news = was_paced || !wanted_stamp && self.reads.wants_stamp();
                 return has_reads_left || self.has_to_apply() || is_news && self.has_to_propose();

@@ -19,6 +19,7 @@ impl Core {
             leader,
             commit: Index(0),
             applied: Index(0),
+            is_late: false,
             keys: 0,
             bytes: 0,
             bytes_max: self.config.shard_bytes_max,
@@ -38,6 +39,7 @@ impl Core {
             let store = replica.store();
             status.role = replica.role();
             (status.commit, status.applied) = replica.indices();
+            status.is_late = replica.is_late();
             status.keys = store.keys();
             status.bytes = store.bytes();
             status.bytes_max = store.bytes_max();

@@ -11,10 +11,10 @@ use std::rc::Rc;
 
 use super::frames::Message;
 use super::homes::{Home, Member, send_formation};
-use super::replica::SpareLogBytes;
+use super::replica::{ArrearsLimit, SpareLogBytes};
 use super::warming::Warming;
 use super::{ANNOUNCE_TICKS, Core};
-use crate::contract::{Now, Outputs};
+use crate::contract::{Event, Now, Outputs};
 use crate::defect::{self, Defect};
 use crate::ids::{Nanos, NodeId, ShardId};
 
@@ -52,6 +52,7 @@ impl Core {
         let inhabited = Rc::clone(&self.inhabited);
         let mut warming = Warming::new(self, inhabited.iter().copied()).with_stores();
         let (mut spare, mut log_bytes) = (std::mem::take(&mut self.spare_log_bytes), 0);
+        let (arrears_limit, mut arrears_bytes) = (self.arrears_limit, 0);
         let late = self.admission.late_before(now.monotonic);
         for &shard in inhabited.iter() {
             warming.advance(self);
@@ -61,16 +62,20 @@ impl Core {
             self.tick_one(now, shard, &avoid, outputs);
             self.tick_formation(shard);
             self.tick_care(now, shard, outputs);
-            log_bytes +=
-                self.replica_mut(shard).map_or(0, |replica| replica.share_log_bytes(&mut spare));
+            if let Some(replica) = self.replica_mut(shard) {
+                log_bytes += replica.share_log_bytes(&mut spare);
+                arrears_bytes += replica.tick_arrears(arrears_limit);
+            }
         }
         for ended in self.transfers.tick() {
             self.end_transfer(ended);
         }
         let store_bytes = self.store_bytes();
         self.spare_log_bytes = SpareLogBytes::of(store_bytes, log_bytes);
+        self.limit_arrears(arrears_bytes, store_bytes, outputs);
         self.pace_scrubbing(store_bytes);
-        self.tick_journal(store_bytes, &mut outputs.events);
+        // A checkpoint holds what is not applied as well.
+        self.tick_journal(store_bytes + arrears_bytes as u64, &mut outputs.events);
         self.router.owing(late).for_each(|node| self.admission.note_late(node, now.monotonic));
         self.router.tick(&self.outbox, &mut self.verdicts);
         self.router.expire(now.monotonic, &mut self.verdicts);
@@ -81,6 +86,16 @@ impl Core {
         if self.ticks.is_multiple_of(ANNOUNCE_TICKS) {
             self.announce_all();
         }
+    }
+
+    /// Decides by which limit the replicas judge their arrears in the next tick.
+    fn limit_arrears(&mut self, arrears_bytes: usize, store_bytes: u64, outputs: &mut Outputs) {
+        let (bytes_min, replicas) = (self.config.arrears_bytes_min, self.inhabited.len());
+        let limit = ArrearsLimit::of(arrears_bytes, bytes_min, store_bytes, replicas);
+        if limit.is_exceeded() && !self.arrears_limit.is_exceeded() {
+            outputs.events.push(Event::Swamped { arrears_bytes });
+        }
+        self.arrears_limit = limit;
     }
 
     /// A node that stopped comes back without its intention. Its link says so, but its last words

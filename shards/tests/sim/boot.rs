@@ -59,6 +59,7 @@ impl World {
             scrub_pass_min: Nanos(options.scrub_pass_min),
             parked_bytes_max: options.parked_bytes_max,
             window_bytes_min: options.window_bytes_min,
+            arrears_bytes_min: options.arrears_bytes_min,
             seed: seed ^ u64::from(core.0),
         }
     }

@@ -76,6 +76,8 @@ pub struct Checkers {
     pub restores: u64,
     /// Whom leaders ceased to wait for, each time.
     pub left_behind: Vec<NodeId>,
+    /// Times that a core had too much to apply.
+    pub swampings: u64,
     /// Newcomers that became voters.
     pub promotions: u64,
     /// Cores whose log cannot be written any more, and which may stop.
@@ -174,6 +176,7 @@ impl Checkers {
                 self.rebuilding.insert((*shard, at));
             }
             Event::Rebuilt(..) | Event::SnapshotInterrupted(..) => {}
+            Event::Swamped { .. } => self.swampings += 1,
             Event::LeftBehind(_, node) => self.left_behind.push(*node),
             Event::DigestsDiffer(shard, difference) => {
                 self.differences += 1;

@@ -63,7 +63,7 @@ pub struct Play {
     /// The cluster.
     pub stage: Stage,
     /// The node that clients write to.
-    door: u16,
+    pub door: u16,
     /// Whether they write a sixteenth of a value instead, as a transaction, which is an entry.
     writes_transactions: bool,
     /// Whether they write to the first shard only.

@@ -6,6 +6,7 @@
 //! - `CORACLE_SIM_FIRST`: the first of them.
 //! - `CORACLE_SIM_SEED`: the seed that `replay` plays, telling what happens.
 
+mod arrears;
 mod backlog;
 mod boot;
 mod busy;

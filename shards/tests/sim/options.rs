@@ -4,7 +4,7 @@
 //! the bugs of their combinations, and faults that always occur together hide those that need
 //! quiet.
 
-use shards::contract::{Durability, ReadMode, SCRUB_PASS_MIN};
+use shards::contract::{ARREARS_BYTES_MIN, Durability, ReadMode, SCRUB_PASS_MIN};
 use shards::ids::{Eviction, Millis};
 
 use crate::random::Random;
@@ -145,6 +145,8 @@ pub struct Options {
     pub value_bytes_max: usize,
     /// Bytes of heavy writes that a core may always have under way to a leader.
     pub window_bytes_min: usize,
+    /// Bytes that a core may always have to apply.
+    pub arrears_bytes_min: usize,
     /// How long faults go on.
     pub faults_last: u64,
     /// Shortest and mean time on a link.
@@ -250,6 +252,7 @@ impl Options {
             parked_bytes_max: *random.pick(&[2 << 10, 1 << 20, 1 << 20]),
             value_bytes_max: 1 << 16,
             window_bytes_min: *Random::stream(seed, "windows").pick(&[1, 32 << 10, 1 << 20]),
+            arrears_bytes_min: ARREARS_BYTES_MIN,
             faults_last,
             delay_min: *random.pick(&[20, 100, 100, 500]) * MICRO,
             delay_mean: *random.pick(&[50, 200, 200, 1_000, 10_000]) * MICRO,

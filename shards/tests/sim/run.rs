@@ -176,13 +176,15 @@ fn replicas(world: &World, shard: ShardId) -> Vec<Address> {
 fn balance(world: &World) -> Result<(), String> {
     // Where clocks run as they like, the preferred leader may seem silent to another for ever.
     let clocks_are_right = world.options.drift_max_ppm <= LEASE_DRIFT_MAX_PPM;
+    // Where nothing at all may wait to be applied, it is late again and again.
+    let is_handed_back = clocks_are_right && world.options.arrears_bytes_min > 0;
     let is_balanced = world.draining.is_empty()
         && (0..world.placement.shards()).map(ShardId).all(|shard| {
             replicas(world, shard).iter().enumerate().all(|(rank, &at)| {
                 let wanted = if rank == 0 { Role::Leader } else { Role::Follower };
                 let status = world.seat(at).and_then(|seat| seat.core.status(shard));
                 status.is_some_and(|status| {
-                    let has_role = match clocks_are_right {
+                    let has_role = match is_handed_back {
                         true => status.role == wanted,
                         false => matches!(status.role, Role::Leader | Role::Follower),
                     };

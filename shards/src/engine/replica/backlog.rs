@@ -18,7 +18,7 @@ use raft::eraftpb::EntryType;
 use crate::ids::{Index, Nanos};
 use crate::raft_log::RaftLog;
 
-/// Bytes that may wait to be applied. With more, nothing further is taken from raft-rs.
+/// Bytes that are taken in at a time. What is committed behind them waits in the log alone.
 const BYTES_MAX: usize = 1 << 20;
 /// So many entries are company enough,
 const COMPANY_ENTRIES: usize = 16;

@@ -16,6 +16,7 @@ use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
 use super::Replica;
+use super::arrears::Arrears;
 use super::ready::is_in_step;
 use crate::engine::raft_messages::Plain;
 use crate::ids::{Index, NodeId, ReplicaId, Term};
@@ -93,6 +94,8 @@ impl Replica {
         let raft = &mut self.raw.raft;
         let (last, committed) = (raft.raft_log.unstable.offset - 1, raft.raft_log.committed);
         let is_quiet = !answer.has_entries()
+            && answer.reject_hint == 0
+            && self.arrears.of(answer.from) == Arrears::None
             && answer.index <= last
             && raft.raft_log.unstable.entries.is_empty()
             && raft.lead_transferee.is_none()

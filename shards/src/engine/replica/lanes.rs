@@ -29,6 +29,7 @@ use std::collections::VecDeque;
 
 use raft::eraftpb::{Entry, Message, MessageType};
 
+use super::arrears::Arrears;
 use super::{INFLIGHT_MESSAGES_MAX, Replica};
 use crate::contract::Lane;
 
@@ -58,8 +59,8 @@ pub fn long_bytes_min(stub_bytes_min: usize) -> usize {
 pub(super) struct LongMessages {
     /// At most one span per follower.
     spans: Vec<Span>,
-    /// Followers to whom from now on so many messages may be under way, which raft-rs has to know.
-    limits: Vec<(u64, usize)>,
+    /// Followers to whom from now on more or fewer may be under way, which raft-rs has to know.
+    changed: Vec<u64>,
 }
 
 /// Entries that a follower was sent on the connection for bulk and has not acknowledged.
@@ -129,6 +130,14 @@ impl LongMessages {
         self.spans.is_empty()
     }
 
+    /// How many messages may be on their way to `follower`.
+    fn inflight_messages_max(&self, follower: u64) -> usize {
+        match self.spans.iter().any(|span| span.to == follower) {
+            true => INFLIGHT_LONG_MESSAGES_MAX,
+            false => INFLIGHT_MESSAGES_MAX,
+        }
+    }
+
     /// Notes that time passes.
     pub fn tick(&mut self) {
         self.spans.iter_mut().for_each(|span| span.ticks += 1);
@@ -136,10 +145,10 @@ impl LongMessages {
     }
 
     fn end_spans(&mut self, is_over: impl Fn(&Span) -> bool) {
-        let LongMessages { spans, limits } = self;
+        let LongMessages { spans, changed } = self;
         spans.retain(|span| {
             let is_over = is_over(span);
-            limits.extend(is_over.then_some((span.to, INFLIGHT_MESSAGES_MAX)));
+            changed.extend(is_over.then_some(span.to));
             !is_over
         });
     }
@@ -183,7 +192,7 @@ impl LongMessages {
                 return Lane::Turn;
             }
             None => {
-                self.limits.push((to, INFLIGHT_LONG_MESSAGES_MAX));
+                self.changed.push(to);
                 let (first, last) = (append.index + 1, append.index);
                 self.spans.push(Span {
                     to,
@@ -264,9 +273,18 @@ impl Replica {
     }
 
     fn tell_limits(&mut self) {
-        for (follower, messages_max) in self.long_messages.limits.drain(..) {
-            self.raw.raft.adjust_max_inflight_msgs(follower, messages_max);
+        while let Some(follower) = self.long_messages.changed.pop() {
+            self.limit_appends(follower);
         }
+    }
+
+    /// Tells raft-rs how many messages with entries may be on their way to `follower`.
+    pub(super) fn limit_appends(&mut self, follower: u64) {
+        let messages_max = match self.arrears.of(follower) {
+            Arrears::Swamped => 0,
+            Arrears::None | Arrears::Late => self.long_messages.inflight_messages_max(follower),
+        };
+        self.raw.raft.adjust_max_inflight_msgs(follower, messages_max);
     }
 
     /// Notes the answer of a follower to an append. If there is room for what was dropped, raft-rs
@@ -358,8 +376,11 @@ mod tests {
         assert!(messages.acknowledge(2, 7));
         let longer_than_the_window = send(messages, append(1, 8, 9), 2 * WINDOW, 7);
         assert_eq!(longer_than_the_window, (Lane::Bulk, 7, vec![8]));
-        assert_eq!(messages.limits.last(), Some(&(2, INFLIGHT_LONG_MESSAGES_MAX)));
+        assert_eq!(messages.changed.pop(), Some(2));
+        assert_eq!(messages.inflight_messages_max(2), INFLIGHT_LONG_MESSAGES_MAX);
+        messages.changed.clear();
         messages.forget(2);
-        assert_eq!(messages.limits.last(), Some(&(2, INFLIGHT_MESSAGES_MAX)));
+        assert_eq!(messages.changed, [2]);
+        assert_eq!(messages.inflight_messages_max(2), INFLIGHT_MESSAGES_MAX);
     }
 }

@@ -10,6 +10,7 @@
 use raft::ProgressState;
 use raft::eraftpb::{ConfChange, ConfChangeType};
 
+use super::arrears::Arrears;
 use super::{Courier, Replica};
 use crate::contract::Event;
 use crate::defect::{self, Defect};
@@ -69,6 +70,8 @@ impl Replica {
             },
         };
         let distance = if is_draining { self.replication } else { distance };
+        // It would serve nobody before it has applied all that it holds.
+        let distance = distance + if self.is_late() { self.replication } else { 0 };
         self.election_ticks + 2 * distance
     }
 
@@ -151,9 +154,11 @@ impl Replica {
             return;
         }
         if is_draining {
+            // One that is late still serves sooner than one that has to be elected.
             let target = (0..self.replication)
                 .filter(|&rank| rank != self.rank && !avoid.contains(&self.nodes[rank]))
-                .find_map(|rank| self.caught_up_voter(self.nodes[rank]));
+                .filter_map(|rank| self.caught_up_voter(self.nodes[rank]))
+                .min_by_key(|&id| !self.applies_in_time(id));
             if let Some(target) = target {
                 self.hand_over(target);
             }
@@ -163,7 +168,7 @@ impl Replica {
             self.stable_ticks = 0;
             return;
         }
-        match self.caught_up_voter(self.nodes[0]) {
+        match self.caught_up_voter(self.nodes[0]).filter(|&id| self.applies_in_time(id)) {
             None => self.stable_ticks = 0,
             Some(preferred) => {
                 self.stable_ticks += 1;
@@ -185,12 +190,19 @@ impl Replica {
     }
 
     /// The voter on `node`, if it is heard of, keeps up and is sound. One whose disk stands still
-    /// lacks what is old, however little that is.
+    /// lacks what is old, however little that is. One that is swamped would not be sent the rest.
     pub(super) fn caught_up_voter(&self, node: NodeId) -> Option<u64> {
         let conf = self.log.conf_state();
         conf.voters.iter().copied().find(|&id| {
-            ReplicaId(id).node() == node && self.keeps_up(id) && !self.is_known_damaged(id)
+            ReplicaId(id).node() == node
+                && self.keeps_up(id)
+                && !self.is_known_damaged(id)
+                && self.arrears.of(id) != Arrears::Swamped
         })
+    }
+
+    fn applies_in_time(&self, id: u64) -> bool {
+        self.arrears.of(id) == Arrears::None
     }
 
     /// An operator's wish: hands the leadership to `node`, and says whether that can be tried.

@@ -70,7 +70,7 @@ impl Replica {
         !raft.msgs.is_empty()
             || !log.unstable.entries.is_empty()
             || raft.hard_state() != self.recorded
-            || log.committed.min(log.persisted) > self.backlog.last().0
+            || log.committed.min(log.persisted) > self.backlog.last().0 && !self.backlog.is_full()
             || !raft.read_states.is_empty()
             || log.unstable.snapshot.is_some()
             || self.restored.is_some()

@@ -46,6 +46,7 @@ impl Replica {
         if message.msg_type() == MessageType::MsgAppendResponse {
             self.take_append_response(&message);
         }
+        self.hear_arrears(&message);
         self.hear_lacked(&message);
         self.hear_time(&message);
         self.log.lay_aside(&mut message.entries);

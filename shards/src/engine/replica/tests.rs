@@ -5,7 +5,7 @@ use raft::StateRole;
 use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message, MessageType};
 
 use super::{GATHERED_BYTES_MAX, Replica, SnapshotUse};
-use crate::command::{Command, Operation};
+use crate::command::{Command, Expiry, Operation, SetCondition};
 use crate::contract::{CoreConfig, Durability, Now};
 use crate::engine::journal::{Journal, Waiting};
 use crate::engine::outbox::Outbox;
@@ -17,7 +17,7 @@ use crate::ids::{
     Address, CoreIndex, Formation, Millis, Nanos, NodeId, ReplicaId, ShardId, Version,
 };
 use crate::reply::{Replies, Status, Token};
-use crate::store::{SnapshotProgress, Store, StoreSettings};
+use crate::store::{Opening, SnapshotProgress, Store, StoreSettings};
 use crate::transaction::{CLAIM, RELEASE, without_effect};
 use crate::wal::Recovered;
 use crate::wal::tests::config;
@@ -136,6 +136,43 @@ fn a_transfer_that_was_given_up_neither_reads_nor_ends_the_snapshot_for_the_log(
     replica.abandon_snapshot(SnapshotUse::Transfer);
     let progress = replica.snapshot_chunk(SnapshotUse::Installation, &mut bytes, 1 << 20);
     assert_eq!(progress, SnapshotProgress::Done);
+}
+
+#[test]
+fn a_replica_with_a_full_backlog_answers_although_other_shards_have_used_up_the_turn() {
+    let (mut replica, config) =
+        (member(), CoreConfig { durability: Durability::Memory, ..config() });
+    let mut journal = Journal::new(&config, &Recovered::default());
+    let mut append = Message { commit: 2, ..message(MessageType::MsgAppend, 1) };
+    append.entries[0].data = vec![7; 1 << 20];
+    for message in [append, message(MessageType::MsgHeartbeat, 1)] {
+        assert!(hear(&mut replica, message) && !replica.raw.raft.msgs.is_empty());
+        with_courier(|courier| _ = replica.end_turn(now(), &mut journal, courier));
+        assert!(replica.backlog.is_full() && replica.raw.raft.msgs.is_empty());
+    }
+}
+
+#[test]
+fn what_is_committed_behind_a_full_backlog_does_not_wait_for_another_message() {
+    let (mut replica, config) =
+        (member(), CoreConfig { durability: Durability::Memory, ..config() });
+    let mut journal = Journal::new(&config, &Recovered::default());
+    let mut append = Message { commit: 3, ..message(MessageType::MsgAppend, 1) };
+    let (value, condition, expiry) = (&vec![7; 1 << 20], SetCondition::Always, Expiry::Never);
+    let operation = Operation::Set { value, flags: 0, condition, expiry, return_old: false };
+    let (mut command, mut builder) = (Vec::new(), EntryBuilder::new());
+    Command { key: b"key", operation }.encode(&mut command);
+    builder.push(&command);
+    let data = builder.finish(Opening::default()).to_vec();
+    let entry = |index| Entry { index, term: 1, data: data.clone(), ..Entry::default() };
+    append.entries = vec![entry(2), entry(3)];
+    assert!(hear(&mut replica, append));
+    with_courier(|courier| _ = replica.end_turn(now(), &mut journal, courier));
+    with_courier(|courier| {
+        courier.work.begin_turn(&mut Vec::new());
+        replica.end_turn(now(), &mut journal, courier);
+    });
+    assert_eq!((replica.applied.0.0, &replica.stopped), (3, &None));
 }
 
 #[test]

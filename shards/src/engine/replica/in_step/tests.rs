@@ -47,6 +47,7 @@ impl Member {
         let (log, unstable) = (&raft.raft_log, &raft.raft_log.unstable);
         let entries = (unstable.offset, &unstable.entries, unstable.entries_size, log.persisted);
         let own = (replica.lacked_from, &replica.silent_ticks, &replica.long_messages);
+        let own = (own, &replica.arrears);
         format!("{:?}", (office, members, entries, &raft.msgs, own, replica.log.aside_bytes()))
     }
 
@@ -131,7 +132,8 @@ fn usual_message(replica: &Replica, random: &mut SplitMix) -> Message {
     if replica.leads() {
         let from = id(2 + u16::from(random.next().is_multiple_of(2))).0;
         let index = last.saturating_sub(random.next() % 3);
-        return Message { msg_type: ACKNOWLEDGEMENT, from, index, ..head };
+        let reject_hint = (random.next() % 50).saturating_sub(47);
+        return Message { msg_type: ACKNOWLEDGEMENT, from, index, reject_hint, ..head };
     }
     let (log_term, reject_hint) = (raft.raft_log.last_term(), random.next() % 9);
     let (from, entries) = (id(2).0, vec![entry(last + 1, term, 1)]);
