@@ -297,7 +297,7 @@ pub enum Event {
     ClockStepped(ShardId, Millis),
     /// Writes have waited for the follower on this node, and do not for a while: it is too slow.
     LeftBehind(ShardId, NodeId),
-    /// This core has too much to apply, and asks its leaders to send no entries for now.
+    /// This core has too much to apply, and asks its leaders to send it no entries.
     Swamped {
         /// What is committed and not applied.
         arrears_bytes: usize,
