@@ -10,7 +10,7 @@ use crate::contract::{
 use crate::engine::Core;
 use crate::ids::{CoreIndex, Nanos, NodeId, ShardId, Version};
 use crate::placement::Placement;
-use crate::reply::{Status, Token};
+use crate::reply::{Reply, Status, Token};
 use crate::request::{ReadFrom, RequestBatch};
 use crate::transaction::{CLAIM, RELEASE, without_effect};
 use crate::wal::tests::config;
@@ -245,6 +245,7 @@ fn reads_that_are_answered_here_and_requests_of_a_claimant_need_no_room() {
     let mut lone = watched_and_full();
     let under_way = lone.engine.admission.under_way();
     lone.ask(2, 0, b"key", Operation::Get { peek: true });
+    assert!(lone.engine.admission.ways.keys().all(|(_, kind)| *kind != Kind::Read));
     lone.ask(3, 0, CLAIM, Operation::Transaction { commands: &without_effect() });
     lone.set(3, 0, LIGHT);
     lone.ask(3, 0, RELEASE, Operation::Transaction { commands: &without_effect() });
@@ -287,6 +288,43 @@ fn a_stale_read_waits_for_nothing() {
     batch.push_read(ShardId(0), token, true, ReadFrom::Stale, &command);
     lone.step(Input::Requests(&mut batch));
     assert_eq!(lone.answers().len(), 1);
+}
+
+#[test]
+fn a_read_that_any_replica_may_answer_needs_room_where_there_is_none_on_this_node() {
+    let nodes = (1..=5).map(NodeId).collect();
+    let placement = Placement::with_replicas(nodes, SHARDS, 3).expect("a layout");
+    let node = NodeId(1);
+    for read_from in [ReadFrom::Replica, ReadFrom::Stale] {
+        for shard in (0..SHARDS).map(ShardId) {
+            let mut engine =
+                Core::new(CoreConfig { node, placement: placement.clone(), ..config() });
+            engine.admission.watched.insert(engine.outlook(shard).leader, Nanos(u64::MAX));
+            let command = Command { key: b"key", operation: Operation::Get { peek: true } };
+            let mut batch = RequestBatch::default();
+            batch.push_read(shard, Token::default(), false, read_from, &command);
+            engine.step(Now::default(), Input::Requests(&mut batch), &mut Outputs::default());
+            let is_forwarded = placement.rank(shard, node).is_none();
+            assert_eq!(engine.admission.under_way(), usize::from(is_forwarded), "{shard:?}");
+        }
+    }
+}
+
+#[test]
+fn of_all_refusals_only_that_for_too_much_makes_a_window_smaller() {
+    for (status, shrinks) in [(Status::Overloaded, true), (Status::NoLeader, false)] {
+        let mut lone = Lone::leading();
+        // A write that has filled the window and was in time lets it grow.
+        lone.set(0, 0, FILLING);
+        lone.catch_up();
+        lone.set(0, 0, FILLING);
+        let admission = &mut lone.engine.admission;
+        let to = (Some(NodeId(1)), Kind::Heavy);
+        let before = admission.way(to).window.half_bytes();
+        let token = *admission.under_way.keys().next().expect("the second write");
+        admission.note_replies(&[Reply::bare(token, status)], lone.now.monotonic);
+        assert_eq!(admission.way(to).window.half_bytes() < before, shrinks, "{status:?}");
+    }
 }
 
 #[test]

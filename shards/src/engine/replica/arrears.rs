@@ -148,21 +148,40 @@ impl Replica {
 mod tests {
     use raft::eraftpb::Entry;
 
-    use super::super::tests::member;
+    use super::super::tests::{id, leader, member, now};
     use super::*;
+    use crate::ids::{NodeId, ShardId};
+    use crate::wal::tests::config;
 
     #[test]
     fn neither_what_is_not_committed_swamps_a_replica_nor_what_it_has_come_back_with() {
         let limit = ArrearsLimit(Some(0));
-        for (committed, recovered, arrears) in
-            [(2, 1, Arrears::Swamped), (1, 1, Arrears::Late), (2, 2, Arrears::Late)]
+        for (committed, is_restarted, arrears) in
+            [(2, false, Arrears::Swamped), (1, false, Arrears::Late), (2, true, Arrears::Late)]
         {
             let mut replica = member();
             replica.log.append(&mut [Entry { index: 2, term: 1, ..Entry::default() }]);
+            if is_restarted {
+                replica = Replica::start(&config(), now(), ShardId(0), id(1), replica.log, None);
+            }
             replica.raw.raft.raft_log.committed = committed;
-            replica.arrears = ArrearsBook::new(Index(recovered));
             replica.tick_arrears(limit);
             assert_eq!(replica.arrears.own, arrears);
+        }
+    }
+
+    #[test]
+    fn an_operator_may_hand_a_shard_to_one_that_is_late_and_not_to_one_that_is_swamped() {
+        for (told, is_tried) in [(Arrears::Late, true), (Arrears::Swamped, false)] {
+            let mut replica = leader();
+            let raft = &mut replica.raw.raft;
+            let (term, last) = (raft.term, raft.raft_log.last_index());
+            raft.mut_prs().get_mut(id(2).0).expect("a member").matched = last;
+            let msg_type = MessageType::MsgHeartbeatResponse as i32;
+            let (from, to, reject_hint) = (id(2).0, id(1).0, told as u64);
+            let answer = Message { msg_type, from, to, term, reject_hint, ..Message::default() };
+            assert!(replica.receive(NodeId(2), answer, bytes::Bytes::new()));
+            assert_eq!(replica.transfer_to(NodeId(2)), is_tried, "{told:?}");
         }
     }
 

@@ -37,6 +37,18 @@ pub(super) fn member() -> Replica {
     Replica::found(&config, now(), ShardId(0), id(1), formation)
 }
 
+/// The same when it has been elected for the second.
+pub(super) fn leader() -> Replica {
+    let mut replica = member();
+    replica.raw.raft.become_candidate();
+    replica.raw.raft.become_leader();
+    replica
+}
+
+fn journal_in_memory() -> Journal {
+    Journal::new(&CoreConfig { durability: Durability::Memory, ..config() }, &Recovered::default())
+}
+
 /// What node 2 says, with a long entry behind the formation.
 fn message(msg_type: MessageType, term: u64) -> Message {
     let entry = Entry { index: 2, term: 1, data: vec![7; 100], ..Entry::default() };
@@ -140,9 +152,7 @@ fn a_transfer_that_was_given_up_neither_reads_nor_ends_the_snapshot_for_the_log(
 
 #[test]
 fn a_replica_with_a_full_backlog_answers_although_other_shards_have_used_up_the_turn() {
-    let (mut replica, config) =
-        (member(), CoreConfig { durability: Durability::Memory, ..config() });
-    let mut journal = Journal::new(&config, &Recovered::default());
+    let (mut replica, mut journal) = (member(), journal_in_memory());
     let mut append = Message { commit: 2, ..message(MessageType::MsgAppend, 1) };
     append.entries[0].data = vec![7; 1 << 20];
     for message in [append, message(MessageType::MsgHeartbeat, 1)] {
@@ -154,9 +164,7 @@ fn a_replica_with_a_full_backlog_answers_although_other_shards_have_used_up_the_
 
 #[test]
 fn what_is_committed_behind_a_full_backlog_does_not_wait_for_another_message() {
-    let (mut replica, config) =
-        (member(), CoreConfig { durability: Durability::Memory, ..config() });
-    let mut journal = Journal::new(&config, &Recovered::default());
+    let (mut replica, mut journal) = (member(), journal_in_memory());
     let mut append = Message { commit: 3, ..message(MessageType::MsgAppend, 1) };
     let (value, condition, expiry) = (&vec![7; 1 << 20], SetCondition::Always, Expiry::Never);
     let operation = Operation::Set { value, flags: 0, condition, expiry, return_old: false };
@@ -177,9 +185,7 @@ fn what_is_committed_behind_a_full_backlog_does_not_wait_for_another_message() {
 
 #[test]
 fn no_change_of_members_from_before_a_snapshot_is_applied_behind_it() {
-    let (mut replica, config) =
-        (member(), CoreConfig { durability: Durability::Memory, ..config() });
-    let mut journal = Journal::new(&config, &Recovered::default());
+    let (mut replica, mut journal) = (member(), journal_in_memory());
     let mut change = ConfChange { node_id: id(3).0, ..ConfChange::default() };
     change.set_change_type(ConfChangeType::AddLearnerNode);
     let mut append = Message { commit: 3, ..message(MessageType::MsgAppend, 1) };
@@ -195,7 +201,7 @@ fn no_change_of_members_from_before_a_snapshot_is_applied_behind_it() {
     let metadata = snapshot.mut_snapshot().mut_metadata();
     (metadata.index, metadata.term, metadata.mut_conf_state().voters) = (10, 1, voters.to_vec());
     let formation = replica.formation().expect("a member").clone();
-    let store = Store::new(StoreSettings::of(&config));
+    let store = Store::new(StoreSettings::of(&config()));
     assert!(replica.receive_snapshot(
         NodeId(2),
         snapshot,
@@ -295,9 +301,7 @@ fn rounds_do_not_let_a_leader_send_ever_more_to_a_disk_that_falls_behind() {
 
 /// A leader whose second snapshot for node 2 has been under way for a tick.
 fn rationing_leader() -> Replica {
-    let mut replica = member();
-    replica.raw.raft.become_candidate();
-    replica.raw.raft.become_leader();
+    let mut replica = leader();
     replica.note_snapshot_sent(id(2));
     replica.raw.raft.mut_prs().get_mut(id(2).0).expect("a member").matched = 1;
     replica.applied.0.0 = 2;
@@ -366,9 +370,7 @@ fn short_entries_behind_a_second_snapshot_are_rationed_by_their_number() {
 
 #[test]
 fn nobody_changes_what_a_leader_has_proposed() {
-    let mut replica = member();
-    replica.raw.raft.become_candidate();
-    replica.raw.raft.become_leader();
+    let mut replica = leader();
     assert_eq!(replica.raw.raft.state, StateRole::Leader);
     let term = replica.raw.raft.term;
     hear(&mut replica, message(MessageType::MsgAppend, term));
@@ -377,9 +379,7 @@ fn nobody_changes_what_a_leader_has_proposed() {
 
 #[test]
 fn entries_that_raft_joins_to_a_later_position_are_sent_with_their_own() {
-    let mut replica = member();
-    replica.raw.raft.become_candidate();
-    replica.raw.raft.become_leader();
+    let replica = leader();
     let entry = |index| Entry { index, term: 2, ..Entry::default() };
     let msg_type = MessageType::MsgAppend as i32;
     let message =
@@ -398,9 +398,7 @@ fn entries_that_raft_joins_to_a_later_position_are_sent_with_their_own() {
 
 #[test]
 fn entries_that_were_acknowledged_while_their_message_waited_are_left_out() {
-    let mut replica = member();
-    replica.raw.raft.become_candidate();
-    replica.raw.raft.become_leader();
+    let mut replica = leader();
     for (matched, expected) in [(2, (2, 9, 3)), (4, (4, 14, 1)), (7, (5, 15, 0))] {
         replica.raw.raft.mut_prs().get_mut(id(2).0).expect("a member").matched = matched;
         let entries = (3..=5).map(|index| Entry { index, term: 10 + index, ..Entry::default() });
@@ -423,9 +421,7 @@ fn who_sends_a_stub_is_not_heard() {
 
 #[test]
 fn a_read_waits_for_its_own_write_when_that_of_another_client_has_expired() {
-    let mut replica = member();
-    replica.raw.raft.become_candidate();
-    replica.raw.raft.become_leader();
+    let mut replica = leader();
     let request = |operation| {
         let mut bytes = Vec::new();
         Command { key: b"k", operation }.encode(&mut bytes);
@@ -464,9 +460,7 @@ fn there_is_room_for_the_release_of_a_claim_however_much_waits_for_it() {
             let command = entry.encoded();
             replica.submit(&Parcel { origin, ordered: false, is_read: false, command, deadline })
         };
-        let mut replica = member();
-        replica.raw.raft.become_candidate();
-        replica.raw.raft.become_leader();
+        let mut replica = leader();
         assert_eq!(submit(&mut replica, CLAIM), Ok(()));
         replica.propose_gathered(now());
         replica.gathered_bytes = GATHERED_BYTES_MAX;
