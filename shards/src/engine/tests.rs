@@ -277,31 +277,52 @@ fn a_node_that_is_alone_keeps_no_log_for_others() {
     assert!(log_bytes.is_some_and(|bytes| bytes < 4 << 10), "{log_bytes:?}");
 }
 
+/// Lets a write of the log begin and end, if one is due. Returns how many operations that were.
+fn write_log(engine: &mut Core, now: Now, outputs: &mut Outputs) -> usize {
+    engine.step(now, Input::WriteLog, outputs);
+    let operations = std::mem::take(&mut outputs.disk);
+    for operation in &operations {
+        let DiskOperation::Write { id, .. } = operation else { continue };
+        engine.step(now, Input::Disk { id: *id, result: Ok(()) }, outputs);
+    }
+    operations.len()
+}
+
+/// Lets so many ticks pass, each with a turn and a write of the log.
+fn pass_ticks(engine: &mut Core, now: &mut Now, outputs: &mut Outputs, ticks: usize) {
+    for _ in 0..ticks {
+        now.monotonic.0 += engine.config.tick.0;
+        engine.step(*now, Input::EndOfTurn, outputs);
+        write_log(engine, *now, outputs);
+    }
+}
+
+/// A [`lone_leader`] that has a log, with what it has put out.
+fn durable_lone_leader() -> (Core, Now, Outputs) {
+    let placement = Placement::new(vec![NodeId(1)], 1).expect("a layout");
+    let mut engine = Core::new(CoreConfig { placement, durability: Durability::Fsync, ..config() });
+    let (mut now, mut outputs) = (Now::default(), Outputs::default());
+    pass_ticks(&mut engine, &mut now, &mut outputs, 100);
+    assert!(engine.leads(ShardId(0)) && !outputs.log_is_due);
+    (engine, now, outputs)
+}
+
+#[test]
+fn a_checkpoint_needs_room_for_what_is_not_applied_as_well() {
+    let (mut engine, mut now, mut outputs) = durable_lone_leader();
+    engine.step(now, Input::DiskRoom(1 << 20), &mut outputs);
+    forward(&mut engine, now, ShardId(0), &set(b"value", Expiry::Never), 100_000);
+    engine.step(now, Input::EndOfTurn, &mut outputs);
+    while write_log(&mut engine, now, &mut outputs) > 0 {}
+    pass_ticks(&mut engine, &mut now, &mut outputs, 2);
+    assert!(engine.journal.is_short_of_room());
+    pass_ticks(&mut engine, &mut now, &mut outputs, 100);
+    assert!(!engine.journal.is_short_of_room(), "it holds one key");
+}
+
 #[test]
 fn what_several_turns_record_goes_to_the_log_in_one_write() {
-    let placement = Placement::new(vec![NodeId(1)], 1).expect("a layout");
-    let (core, durability) = (CoreIndex(0), Durability::Fsync);
-    let config = CoreConfig { node: NodeId(1), core, cores: 1, placement, durability, ..config() };
-    let tick = config.tick.0;
-    let mut engine = Core::new(config);
-    let (mut now, mut outputs) = (Now::default(), Outputs::default());
-    // Writes the log, and returns how many writes that were.
-    let write = |engine: &mut Core, now, outputs: &mut Outputs| {
-        engine.step(now, Input::WriteLog, outputs);
-        let writes: Vec<_> = outputs.disk.drain(..).collect();
-        for operation in &writes {
-            let DiskOperation::Write { id, .. } = operation else { continue };
-            engine.step(now, Input::Disk { id: *id, result: Ok(()) }, outputs);
-        }
-        engine.step(now, Input::EndOfTurn, outputs);
-        writes.len()
-    };
-    for _ in 0..100 {
-        now.monotonic.0 += tick;
-        engine.step(now, Input::EndOfTurn, &mut outputs);
-        write(&mut engine, now, &mut outputs);
-    }
-    assert!(engine.leads(ShardId(0)) && !outputs.log_is_due);
+    let (mut engine, now, mut outputs) = durable_lone_leader();
     for _ in 0..3 {
         let mut batch = RequestBatch::default();
         batch.push(ShardId(0), Token::default(), false, &set(&[1; 100], Expiry::Never));
@@ -310,7 +331,8 @@ fn what_several_turns_record_goes_to_the_log_in_one_write() {
         assert!(outputs.log_is_due && outputs.disk.is_empty(), "nobody has told it to write");
     }
     assert!(outputs.replies.headers.is_empty(), "nothing is durable yet");
-    assert_eq!(write(&mut engine, now, &mut outputs), 1);
+    assert_eq!(write_log(&mut engine, now, &mut outputs), 1);
+    engine.step(now, Input::EndOfTurn, &mut outputs);
     assert_eq!(outputs.replies.headers.len(), 3);
 }
 
