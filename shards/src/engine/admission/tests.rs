@@ -311,7 +311,7 @@ fn a_read_that_any_replica_may_answer_needs_room_where_there_is_none_on_this_nod
 }
 
 #[test]
-fn of_all_refusals_only_that_for_too_much_makes_a_window_smaller() {
+fn a_refusal_for_too_much_makes_a_window_smaller_and_one_for_no_leader_does_not() {
     for (status, shrinks) in [(Status::Overloaded, true), (Status::NoLeader, false)] {
         let mut lone = Lone::leading();
         // A write that has filled the window and was in time lets it grow.
