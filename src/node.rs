@@ -223,6 +223,7 @@ fn engine_config(config: &NodeConfig, core: CoreIndex) -> Result<CoreConfig, Sta
         parked_bytes_max: PARKED_BYTES_MAX,
         window_bytes_min: WINDOW_BYTES_MIN,
         arrears_bytes_min: ARREARS_BYTES_MIN,
+        leader_delay_max: nanos(config.leader_delay_max),
         seed: startup::random()?,
     })
 }

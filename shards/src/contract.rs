@@ -56,6 +56,8 @@ pub const STUB_BYTES_MIN: usize = 16 << 10;
 pub const WINDOW_BYTES_MIN: usize = 1 << 20;
 /// Default of [`CoreConfig::arrears_bytes_min`]: some tenths of a second of applying.
 pub const ARREARS_BYTES_MIN: usize = 64 << 20;
+/// Default of [`CoreConfig::leader_delay_max`]: 20 ms.
+pub const LEADER_DELAY_MAX: Nanos = Nanos(20_000_000);
 /// Default of [`CoreConfig::scrub_pass_min`]: 5 s.
 pub const SCRUB_PASS_MIN: Nanos = Nanos(5_000_000_000);
 
@@ -113,6 +115,9 @@ pub struct CoreConfig {
     /// Bytes of committed entries that may wait to be applied on this core, however small its
     /// stores are. Beyond them it asks its leaders to pause. Default [`ARREARS_BYTES_MIN`].
     pub arrears_bytes_min: usize,
+    /// A core that keeps requests waiting for longer gives its leaderships to far quicker ones;
+    /// zero if it never does. Default [`LEADER_DELAY_MAX`].
+    pub leader_delay_max: Nanos,
     /// Random seed: from the operating system in production, fixed in the simulator.
     pub seed: u64,
 }
@@ -147,8 +152,8 @@ pub enum DiskOperation {
 /// What an operator asks of one core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AdminCommand {
-    /// Hand the leadership of a shard that this core leads to `to`, and stay away from taking it
-    /// back for a while (ten seconds).
+    /// Hand the leadership of a shard that this core leads to `to`. It goes on to the preferred
+    /// leader after about two seconds, unless that is slow.
     Transfer {
         /// Which shard.
         shard: ShardId,
@@ -301,6 +306,15 @@ pub enum Event {
     Swamped {
         /// What is committed and not applied.
         arrears_bytes: usize,
+    },
+    /// This core is slow, and hands the leadership of a shard to another.
+    GaveWay {
+        /// Which shard.
+        shard: ShardId,
+        /// The successor.
+        to: NodeId,
+        /// For how long requests wait here, on average.
+        delay: Nanos,
     },
     /// A snapshot for this node was given up, since the disk has no room for more log without a
     /// checkpoint of the shard.

@@ -12,6 +12,7 @@ mod care;
 mod checkpoint;
 mod checkpoint_plan;
 mod courier;
+mod delay;
 mod follower_reads;
 mod formation;
 pub mod frames;
@@ -47,6 +48,7 @@ use bytes::Bytes;
 use self::admission::Admission;
 use self::care::Scrubber;
 use self::courier::{Courier, Refusals};
+use self::delay::Delay;
 use self::frames::{Items, Message, Messages, RepliesHeader, RequestsHeader};
 use self::homes::{Home, Member, send_formation};
 use self::journal::{Journal, Waiting};
@@ -63,7 +65,7 @@ use crate::contract::{
     ReadCounts,
 };
 use crate::entry::EntryBuilder;
-use crate::ids::{Address, CoreIndex, Nanos, NodeId, ShardId};
+use crate::ids::{Address, CoreIndex, Millis, Nanos, NodeId, ShardId};
 use crate::random::SplitMix;
 use crate::reply::{Reply, Status, Token};
 use crate::reply_item::ReplyItem;
@@ -119,6 +121,7 @@ pub struct Core {
     /// As of the last tick.
     spare_log_bytes: SpareLogBytes,
     arrears_limit: ArrearsLimit,
+    delay: Delay,
     refusals: Refusals,
     siblings: SiblingReads,
     counts: ReadCounts,
@@ -182,10 +185,12 @@ impl Core {
             .clone()
             .map(|shard| is_here(&shard).then(|| Home::outsider(&config, shard, &mut random)))
             .collect();
+        let inhabited: Rc<[ShardId]> = all.filter(is_here).collect();
+        let led_shards = inhabited.len().div_ceil(config.placement.replication());
         Core {
             own,
             homes,
-            inhabited: all.filter(is_here).collect(),
+            inhabited,
             leaders: vec![LeaderView::default(); usize::from(shards)],
             admission: Admission::new(&config),
             router: Router::new(own, shards, config.parked_bytes_max, random.next()),
@@ -198,6 +203,7 @@ impl Core {
             transfers: Transfers::new(random.next()),
             spare_log_bytes: SpareLogBytes::default(),
             arrears_limit: ArrearsLimit::default(),
+            delay: Delay::new(config.leader_delay_max, led_shards),
             refusals: Refusals::new(),
             siblings: SiblingReads::new(config.parked_bytes_max, random.next()),
             counts: ReadCounts::default(),
@@ -269,6 +275,12 @@ impl Core {
     /// The cores that `node` is known to have, and this node's own number before it is known.
     pub fn cores_of(&self, node: NodeId) -> u16 {
         self.outbox.cores_of(node)
+    }
+
+    /// For how long this core has kept requests waiting for its CPU or its disk of late, on average;
+    /// and what it tells its leaders, which may be that of an earlier time.
+    pub fn delays(&self) -> (Nanos, Millis) {
+        (self.delay.mean(), self.delay.told())
     }
 
     /// How reads were answered so far.
@@ -392,6 +404,7 @@ impl Core {
             counts: &mut self.counts,
             care: &mut self.care,
             work: &mut self.work,
+            delay: &mut self.delay,
         };
         Some(work(replica, &mut courier))
     }
@@ -804,7 +817,7 @@ impl Core {
         outputs.next_deadline = match self.dirty.is_empty() && !self.transfers.is_due() {
             true => {
                 let left_over = self.work.next_turn(now.monotonic).unwrap_or(next_tick);
-                left_over.min(next_tick).min(self.scrubber.due)
+                left_over.min(next_tick).min(self.scrubber.due).min(self.delay.due())
             }
             false => now.monotonic,
         };
@@ -857,6 +870,7 @@ impl Core {
             counts: &mut self.counts,
             care: &mut self.care,
             work: &mut self.work,
+            delay: &mut self.delay,
         };
         let goes_on = replica.end_turn(now, &mut self.journal, &mut courier);
         home.is_dirty = self.work.end_part(shard);

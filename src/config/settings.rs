@@ -260,6 +260,14 @@ pub const SETTINGS: &[Setting] = &[
          down; 0s holds them back instead, as bulk loads expect",
     ),
     setting(
+        "leader_delay_max",
+        "DURATION",
+        "20ms",
+        "A core that keeps requests waiting for its CPU or its disk for longer, on average and for \
+         seconds, hands its shards to replicas that are four times as quick. At most 400ms; with \
+         0s it never does. The same on every node",
+    ),
+    setting(
         "tick",
         "DURATION",
         "50ms",

@@ -77,6 +77,12 @@ pub struct CoreCounters {
     pub followers_left_behind: u64,
     /// Times that this core had so much to apply that it asked its leaders to pause.
     pub swampings: u64,
+    /// For how long requests wait for its CPU or its disk, on average.
+    pub delay_ns: u64,
+    /// What its leaders are told of that, which may be from when it gave shards away.
+    pub told_delay_ns: u64,
+    /// Times that it has handed a shard to another because of that.
+    pub shards_given_away: u64,
     /// Snapshots of other nodes that replicas of this core have taken over.
     pub snapshots_restored: u64,
     /// Of the commands taken, the ones whose shard lives on another core of this node.

@@ -49,6 +49,13 @@ const CORE_METRICS: &[CoreMetric] = &[
         c.followers_left_behind
     }),
     ("swamped_total", Kind::Counter, "Times that there was too much to apply.", |c| c.swampings),
+    ("delay_nanoseconds", Kind::Gauge, "Mean wait for the CPU or the disk.", |c| c.delay_ns),
+    ("told_delay_nanoseconds", Kind::Gauge, "The delay that its leaders go by.", |c| {
+        c.told_delay_ns
+    }),
+    ("shards_given_away_total", Kind::Counter, "Leaderships given up for being slow.", |c| {
+        c.shards_given_away
+    }),
     ("snapshots_restored_total", Kind::Counter, "Snapshots taken over from leaders.", |c| {
         c.snapshots_restored
     }),

@@ -569,6 +569,8 @@ impl State {
         let admission = self.engine.admission_counts();
         counters.delayed_commands = admission.delayed;
         counters.late_commands += admission.refused;
+        let (delay, told) = self.engine.delays();
+        (counters.delay_ns, counters.told_delay_ns) = (delay.0, told.0 * 1_000_000);
         counters.reads = self.engine.read_counts();
         counters.care = self.engine.care_counts();
         counters.log = self.log.report();

@@ -188,6 +188,7 @@ impl Plan {
             parked_bytes_max: 16 << 20,
             window_bytes_min: WINDOW_BYTES_MIN,
             arrears_bytes_min: ARREARS_BYTES_MIN,
+            leader_delay_max: Nanos(0),
             // A replica's identity is drawn from it, and must never be that of an earlier life.
             seed: crate::startup::random().expect("randomness"),
         }

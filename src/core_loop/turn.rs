@@ -247,6 +247,11 @@ impl State {
                     self.counters.swampings += 1;
                     tracing::warn!(arrears_bytes, "too much to apply: leaders are asked to pause");
                 }
+                Event::GaveWay { shard, to, delay } => {
+                    self.counters.shards_given_away += 1;
+                    let delay_ms = delay.0 / 1_000_000;
+                    tracing::warn!(%shard, %to, delay_ms, "too slow to lead: the shard is handed on");
+                }
                 Event::SnapshotInterrupted(shard, node) => {
                     tracing::warn!(%shard, %node, "a snapshot begins anew: little room on disk");
                 }

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::process::Command;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use serde_json::Value as Json;
 
-use crate::cluster::{Cluster, Shape};
+use crate::cluster::{Cluster, Shape, pause};
 use crate::wire::Value;
 
 fn shape() -> Shape {
@@ -154,14 +155,53 @@ fn leaders_spread_over_nodes_and_cores_and_return_after_a_restart() {
 }
 
 #[test]
+fn a_node_with_little_processor_time_gives_its_shards_away_and_gets_them_back() {
+    // No election may take them from it first.
+    let extra = vec!["--election-ticks=40".into()];
+    let cluster = Cluster::start(Shape { cores: 1, shards: 6, extra, ..shape() });
+    let leads = |wanted: Option<&usize>| {
+        let spread = cluster.shards(1).map(|shards| spread(&shards)).unwrap_or_default();
+        spread.values().sum::<usize>() == 6 && spread.get(&(3, 0)) == wanted
+    };
+    cluster.wait("node 3 leads its part", Duration::from_secs(60), || leads(Some(&2)));
+    let is_over = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let (id, is_over) = (cluster.process_id(3), &is_over);
+        scope.spawn(move || starve(id, is_over));
+        cluster.wait("node 3 leads nothing", STARVED_MAX, || leads(None));
+        is_over.store(true, Ordering::Relaxed);
+    });
+    cluster.wait("node 3 says why", Duration::from_secs(20), || {
+        let (_, metrics) = cluster.http(3, "/metrics").unwrap_or_default();
+        let mut lines = metrics.lines();
+        lines.any(|it| it.starts_with("coracle_core_shards_given_away") && !it.ends_with(" 0"))
+    });
+    cluster.wait("node 3 leads its part again", Duration::from_secs(120), || leads(Some(&2)));
+}
+
+const STARVED_MAX: Duration = Duration::from_secs(60);
+
+/// Lets a child process run for an eighth of the time.
+fn starve(id: i32, is_over: &AtomicBool) {
+    let began = Instant::now();
+    while !is_over.load(Ordering::Relaxed) && began.elapsed() < STARVED_MAX {
+        for (signal, pauses) in [(libc::SIGSTOP, 14), (libc::SIGCONT, 2)] {
+            // SAFETY: a signal to a child that has not been waited for, so the id is still its own.
+            unsafe { libc::kill(id, signal) };
+            (0..pauses).for_each(|_| pause());
+        }
+    }
+}
+
+#[test]
 fn sigterm_hands_leaderships_over_without_an_error_at_any_client() {
     let mut cluster = Cluster::start(Shape { cores: 1, shards: 8, ..shape() });
-    let stop = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
+    let stop = std::sync::Arc::new(AtomicBool::new(false));
     let writer = {
         let (stop, mut connection) = (stop.clone(), cluster.resp(1, 7400));
         std::thread::spawn(move || {
             let mut written = 0;
-            while !stop.load(std::sync::atomic::Ordering::Relaxed) {
+            while !stop.load(Ordering::Relaxed) {
                 let reply = connection.command(&format!("SET drain:{written} {written}"));
                 assert!(reply.is_ok(), "write {written}: {reply:?}");
                 written += 1;
@@ -173,7 +213,7 @@ fn sigterm_hands_leaderships_over_without_an_error_at_any_client() {
     cluster.wait("the others lead everything", Duration::from_secs(20), || {
         cluster.shards(1).is_some_and(|shards| spread(&shards).keys().all(|(node, _)| *node != 2))
     });
-    stop.store(true, std::sync::atomic::Ordering::Relaxed);
+    stop.store(true, Ordering::Relaxed);
     let written = writer.join().expect("no write failed");
     assert!(written > 0);
     let mut connection = cluster.resp(3, 7400);

@@ -11,9 +11,10 @@
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
 
+use super::delay::Delay;
 use super::frames::{self, RepliesHeader};
 use super::outbox::Outbox;
-use super::replica::{MESSAGE_BYTES_MAX, Replica};
+use super::replica::{MESSAGE_BYTES_MAX, Replica, tell_delay};
 use super::router::Parked;
 use super::transfers::Transfers;
 use super::work::Work;
@@ -39,6 +40,7 @@ pub(super) struct Courier<'a> {
     pub counts: &'a mut ReadCounts,
     pub care: &'a mut CareCounts,
     pub work: &'a mut Work,
+    pub delay: &'a mut Delay,
 }
 
 /// The last batch of each origin core and shard that was refused, or given back after it had been
@@ -120,6 +122,7 @@ impl Courier<'_> {
             return;
         }
         replica.tell_arrears(&mut message);
+        tell_delay(self.delay, &mut message);
         replica.leave_out_acknowledged(&mut message);
         if self.outbox.reaches(address) && replica.set_position(&mut message) {
             let lane = replica.lane(&mut message);

@@ -66,8 +66,10 @@ pub struct Journal {
     due: VecDeque<Due>,
     planned_in: Option<u64>,
     busy_ticks: u32,
-    /// When the last write began, if it was short.
-    began: Option<Nanos>,
+    /// When the last write began, and whether it was short.
+    began: Nanos,
+    is_short: bool,
+    write_time: Nanos,
     slow_writes: u8,
 }
 
@@ -90,7 +92,9 @@ impl Journal {
             due: VecDeque::new(),
             planned_in: None,
             busy_ticks: 0,
-            began: None,
+            began: Nanos(0),
+            is_short: false,
+            write_time: Nanos(0),
             slow_writes: 0,
         }
     }
@@ -156,7 +160,8 @@ impl Journal {
         };
         let durable = writer.complete(id);
         self.busy_ticks = 0;
-        let is_slow = self.began.is_some_and(|began| now.0 > began.0 + SLOW_WRITE.0);
+        self.write_time = Nanos(now.0.saturating_sub(self.began.0));
+        let is_slow = self.is_short && self.write_time > SLOW_WRITE;
         self.slow_writes = if is_slow { self.slow_writes.saturating_add(1) } else { 0 };
         self.waiting.iter().take_while(|(batch, _)| *batch <= durable).count()
     }
@@ -164,6 +169,13 @@ impl Journal {
     /// Whether a write is under way.
     pub fn is_busy(&self) -> bool {
         self.writer.as_ref().is_some_and(Writer::is_busy)
+    }
+
+    /// How long the last write took that has ended since this was last asked, or how long the one
+    /// under way has taken so far, whichever is more.
+    pub fn take_write_time(&mut self, now: Nanos) -> Nanos {
+        let age = if self.is_busy() { now.0.saturating_sub(self.began.0) } else { 0 };
+        std::mem::take(&mut self.write_time).max(Nanos(age))
     }
 
     /// Whether proposals wait for the end of the write under way (ADR 51). If that comes soon, they
@@ -259,7 +271,7 @@ impl Journal {
         let writer = self.writer.as_mut()?;
         writer.recycle(written);
         let is_short = writer.next_frame_bytes() <= SHORT_WRITE_BYTES;
-        writer.next_write().inspect(|_| self.began = is_short.then_some(now))
+        writer.next_write().inspect(|_| (self.began, self.is_short) = (now, is_short))
     }
 
     /// What the log no longer needs.

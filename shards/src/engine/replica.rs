@@ -28,6 +28,7 @@ mod claims;
 mod comparison;
 mod following;
 mod gathering;
+mod giving_way;
 mod in_step;
 mod inspect;
 mod installing;
@@ -60,6 +61,8 @@ use self::claims::Claims;
 use self::comparison::Comparison;
 use self::following::Asked;
 use self::gathering::{Gathered, Proposed, Spares};
+use self::giving_way::FollowerDelays;
+pub use self::giving_way::tell_delay;
 pub use self::inspect::{SnapshotOpening, SnapshotUse};
 use self::installing::Staged;
 use self::lanes::LongMessages;
@@ -166,6 +169,7 @@ pub struct Replica {
     removal_allowed: bool,
     backlog: Backlog,
     arrears: ArrearsBook,
+    follower_delays: FollowerDelays,
     /// Touches that may still be proposed, or sent to the leader, in this tick.
     touch_allowance: usize,
     /// Ticks for which touches have waited that no command took along.
@@ -337,6 +341,7 @@ impl Replica {
             recorded: raw.raft.hard_state(),
             durable_term: Term(raw.raft.term),
             arrears: ArrearsBook::new(log.last()),
+            follower_delays: FollowerDelays::default(),
             raw,
             log,
             store: Box::new(Store::new(settings)),
@@ -597,7 +602,7 @@ impl Replica {
         if self.leads() {
             self.tick_pacing(now.monotonic, courier);
             self.tick_membership(avoid);
-            self.tick_preference(avoid, is_draining);
+            self.tick_preference(avoid, is_draining, courier);
             self.tick_time();
             let running = self.clock.running(now);
             let next_due = self.store.next_due();

@@ -27,8 +27,11 @@ const FORSAKEN_TICKS: u32 = 40;
 const PROBE_TICKS: u32 = 4;
 
 impl Core {
-    /// Ticks if it is time to.
+    /// Ticks if it is time to, and samples the core's [delay](super::delay) likewise.
     pub(super) fn tick_when_due(&mut self, now: Now, outputs: &mut Outputs) {
+        if now.monotonic >= self.delay.due() {
+            self.delay.sample(now.monotonic, self.journal.take_write_time(now.monotonic));
+        }
         let next_tick = *self.next_tick.get_or_insert(now.monotonic);
         if now.monotonic >= next_tick {
             self.tick(now, outputs);

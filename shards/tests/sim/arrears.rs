@@ -17,7 +17,12 @@ const ARREARS_BYTES_MIN: u64 = 16 * MEBIBYTE;
 const TOO_MUCH: Load = Load::Rate(30);
 
 fn play(options: Options) -> Play {
-    Play::with(Options { arrears_bytes_min: ARREARS_BYTES_MIN as usize, ..options }, 8)
+    play_with_bound(ARREARS_BYTES_MIN as usize, options)
+}
+
+/// Delays count for nothing, or they would have a slow node avoided as well.
+fn play_with_bound(arrears_bytes_min: usize, options: Options) -> Play {
+    Play::with(Options { arrears_bytes_min, leader_delay_max: 0, ..options }, 8)
 }
 
 /// Lets clients write while these nodes are slow. Returns what came of each period.
@@ -67,7 +72,7 @@ fn a_burst_within_the_bound_pauses_nobody() {
 
 /// A cluster in which node 2 leads and node 1 has much to apply, though it may have more.
 fn with_a_late_follower() -> Play {
-    let mut play = Play::with(Options { arrears_bytes_min: usize::MAX, ..quiet() }, 8);
+    let mut play = play_with_bound(usize::MAX, quiet());
     play.door = 2;
     play.stage.transfer(1, 2);
     assert_eq!(play.stage.pass_until(SECOND, |stage| stage.leads(2)), Ok(true));

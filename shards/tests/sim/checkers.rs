@@ -78,6 +78,8 @@ pub struct Checkers {
     pub left_behind: Vec<NodeId>,
     /// Times that a core had too much to apply.
     pub swampings: u64,
+    /// To whom slow leaders gave way, each time.
+    pub given_to: Vec<NodeId>,
     /// Newcomers that became voters.
     pub promotions: u64,
     /// Cores whose log cannot be written any more, and which may stop.
@@ -177,6 +179,7 @@ impl Checkers {
             }
             Event::Rebuilt(..) | Event::SnapshotInterrupted(..) => {}
             Event::Swamped { .. } => self.swampings += 1,
+            Event::GaveWay { to, .. } => self.given_to.push(*to),
             Event::LeftBehind(_, node) => self.left_behind.push(*node),
             Event::DigestsDiffer(shard, difference) => {
                 self.differences += 1;

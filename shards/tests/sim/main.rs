@@ -36,6 +36,7 @@ mod removal;
 mod run;
 mod scenarios;
 mod shard_time;
+mod slow_leaders;
 mod stalled_disk;
 mod transactions;
 mod workload;

@@ -4,7 +4,7 @@
 //! the bugs of their combinations, and faults that always occur together hide those that need
 //! quiet.
 
-use shards::contract::{ARREARS_BYTES_MIN, Durability, ReadMode, SCRUB_PASS_MIN};
+use shards::contract::{ARREARS_BYTES_MIN, Durability, LEADER_DELAY_MAX, ReadMode, SCRUB_PASS_MIN};
 use shards::ids::{Eviction, Millis};
 
 use crate::random::Random;
@@ -147,6 +147,8 @@ pub struct Options {
     pub window_bytes_min: usize,
     /// Bytes that a core may always have to apply.
     pub arrears_bytes_min: usize,
+    /// For how long a core may keep requests waiting and go on leading.
+    pub leader_delay_max: u64,
     /// How long faults go on.
     pub faults_last: u64,
     /// Shortest and mean time on a link.
@@ -253,6 +255,7 @@ impl Options {
             value_bytes_max: 1 << 16,
             window_bytes_min: *Random::stream(seed, "windows").pick(&[1, 32 << 10, 1 << 20]),
             arrears_bytes_min: ARREARS_BYTES_MIN,
+            leader_delay_max: LEADER_DELAY_MAX.0,
             faults_last,
             delay_min: *random.pick(&[20, 100, 100, 500]) * MICRO,
             delay_mean: *random.pick(&[50, 200, 200, 1_000, 10_000]) * MICRO,

@@ -9,8 +9,8 @@ use crate::world::World;
 
 /// With all nodes up and connected, every shard serves a write within this time.
 const SERVED_WITHIN: u64 = 4 * SECOND;
-/// So long after that, all replicas are voters again and the preferred ones lead. An operator's
-/// transfer keeps a preferred leader away for ten seconds.
+/// So long after that, all replicas are voters again and the preferred ones lead. One that has
+/// given way for being slow stays away for ten seconds, and twenty the next time.
 const BALANCED_WITHIN: u64 = 30 * SECOND;
 /// With nobody asking anything any more, all replicas are equal within this time. A follower whose
 /// snapshot arrived, and whose word of that was lost, hears of nothing newer for five seconds.
@@ -177,7 +177,10 @@ fn balance(world: &World) -> Result<(), String> {
     // Where clocks run as they like, the preferred leader may seem silent to another for ever.
     let clocks_are_right = world.options.drift_max_ppm <= LEASE_DRIFT_MAX_PPM;
     // Where nothing at all may wait to be applied, it is late again and again.
-    let is_handed_back = clocks_are_right && world.options.arrears_bytes_min > 0;
+    let is_ever_in_time = world.options.arrears_bytes_min > 0;
+    // Where no delay at all is borne, every leader gives way.
+    let is_ever_quick = world.options.leader_delay_max != 1;
+    let is_handed_back = clocks_are_right && is_ever_in_time && is_ever_quick;
     let is_balanced = world.draining.is_empty()
         && (0..world.placement.shards()).map(ShardId).all(|shard| {
             replicas(world, shard).iter().enumerate().all(|(rank, &at)| {

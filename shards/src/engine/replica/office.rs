@@ -5,12 +5,14 @@
 //! group has one voter fewer, and tolerates as much as it did with a dead one. So one that clients
 //! keep at a distance becomes a voter too, unless the others would have to wait for it then.
 //!
-//! There is no central balancer: each leader that is not the preferred one hands over by itself.
+//! There is no central balancer: each leader that is not the preferred one hands over by itself,
+//! and so does one whose core is [slow](super::giving_way).
 
 use raft::ProgressState;
 use raft::eraftpb::{ConfChange, ConfChangeType};
 
 use super::arrears::Arrears;
+use super::giving_way::FollowerDelays;
 use super::{Courier, Replica};
 use crate::contract::Event;
 use crate::defect::{self, Defect};
@@ -148,41 +150,57 @@ impl Replica {
     }
 
     /// Hands the leadership to the preferred leader once it has been caught up for a while, or to
-    /// anybody able when this node is about to stop.
-    pub(super) fn tick_preference(&mut self, avoid: &[NodeId], is_draining: bool) {
+    /// another when this node is slow or about to stop.
+    pub(super) fn tick_preference(
+        &mut self,
+        avoid: &[NodeId],
+        is_draining: bool,
+        courier: &mut Courier<'_>,
+    ) {
         if self.raw.raft.lead_transferee.is_some() {
             return;
         }
         if is_draining {
-            // One that is late still serves sooner than one that has to be elected.
-            let target = (0..self.replication)
-                .filter(|&rank| rank != self.rank && !avoid.contains(&self.nodes[rank]))
-                .filter_map(|rank| self.caught_up_voter(self.nodes[rank]))
-                .min_by_key(|&id| !self.applies_in_time(id));
+            // One that is late or slow still serves sooner than one that has to be elected.
+            let is_quick = |id| courier.delay.is_quick(self.follower_delays.of(id));
+            let successors = self.successors(avoid);
+            let target = successors.min_by_key(|&id| (!self.applies_in_time(id), !is_quick(id)));
             if let Some(target) = target {
                 self.hand_over(target);
             }
             return;
         }
-        if self.rank == 0 || avoid.contains(&self.nodes[0]) {
+        if self.give_way(avoid, courier) || self.rank == 0 || avoid.contains(&self.nodes[0]) {
             self.stable_ticks = 0;
             return;
         }
         match self.caught_up_voter(self.nodes[0]).filter(|&id| self.applies_in_time(id)) {
             None => self.stable_ticks = 0,
             Some(preferred) => {
-                self.stable_ticks += 1;
+                // Delays are noisy: neither a good moment decides, nor a bad one.
+                let told = self.follower_delays.of(preferred);
+                self.stable_ticks = match courier.delay.is_matched_by(told) {
+                    true => self.stable_ticks + 1,
+                    false => self.stable_ticks.saturating_sub(1),
+                };
                 if self.stable_ticks >= STABLE_TICKS {
                     self.stable_ticks = 0;
+                    courier.delay.give_back(told);
                     self.hand_over(preferred);
                 }
             }
         }
     }
 
+    /// The other voters that could lead at once, by rank.
+    pub(super) fn successors(&self, avoid: &[NodeId]) -> impl Iterator<Item = u64> {
+        let others = self.nodes.iter().filter(|&&node| node != self.me.node());
+        others.filter(|node| !avoid.contains(node)).filter_map(|&node| self.caught_up_voter(node))
+    }
+
     /// Asks raft-rs to hand the leadership to `id`. From here on another may lead in the next term
     /// at any moment, elected by votes that no lease holds back.
-    fn hand_over(&mut self, id: u64) {
+    pub(super) fn hand_over(&mut self, id: u64) {
         if !defect::is(Defect::LeaseAfterTimeoutNow) {
             self.lease.forgo(Term(self.raw.raft.term));
         }
@@ -201,7 +219,7 @@ impl Replica {
         })
     }
 
-    fn applies_in_time(&self, id: u64) -> bool {
+    pub(super) fn applies_in_time(&self, id: u64) -> bool {
         self.arrears.of(id) == Arrears::None
     }
 
@@ -252,6 +270,7 @@ impl Replica {
                 *ticks = (*ticks).min(SILENT_TICKS_MAX + 1);
             }
             self.joins.clear();
+            self.follower_delays = FollowerDelays::default();
             self.pacing.forgive();
             courier.event(Event::BecameLeader(self.shard, term));
         }

@@ -47,6 +47,7 @@ impl Replica {
             self.take_append_response(&message);
         }
         self.hear_arrears(&message);
+        self.hear_delay(&message);
         self.hear_lacked(&message);
         self.hear_time(&message);
         self.log.lay_aside(&mut message.entries);

@@ -77,6 +77,7 @@ pub(super) fn with_courier(work: impl FnOnce(&mut Courier<'_>)) {
         counts: &mut Default::default(),
         care: &mut Default::default(),
         work: &mut Work::new(3),
+        delay: &mut crate::engine::delay::Delay::new(config().leader_delay_max, 1),
     });
 }
 
