@@ -39,6 +39,7 @@ fn table(view: &CoresView) -> Table {
         ("P99.9 MS", Side::Right),
         ("MAX MS", Side::Right),
         ("LATELY MS", Side::Right),
+        ("DELAY MS", Side::Right),
     ]);
     for core in &view.cores {
         table.row(vec![
@@ -53,6 +54,7 @@ fn table(view: &CoresView) -> Table {
             milliseconds(core.turn_p999_us),
             milliseconds(core.turn_max_us),
             milliseconds(core.turn_worst_us),
+            core.delay_ms.to_string(),
         ]);
     }
     table

@@ -368,6 +368,7 @@ fn core_view(report: &CoreReport, worst: Worst) -> CoreView {
         turn_p999_us: quantile_us(999_000),
         turn_max_us: turn_times.max_ns().div_ceil(1_000),
         turn_worst_us: worst.turn_ns.div_ceil(1_000),
+        delay_ms: counters.told_delay_ns / 1_000_000,
     }
 }
 

@@ -240,6 +240,9 @@ pub struct CoreView {
     pub turn_max_us: u64,
     /// The longest of the last ten to twenty seconds.
     pub turn_worst_us: u64,
+    /// For how long it keeps requests waiting, or did when it last gave shards away for that.
+    #[serde(default)]
+    pub delay_ms: u64,
 }
 
 /// What is posted to `/v1/shards/{shard}/transfer`.

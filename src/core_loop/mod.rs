@@ -25,6 +25,7 @@
 mod backlog;
 mod client;
 mod corks;
+mod events;
 mod gate;
 mod handshakes;
 mod held_input;

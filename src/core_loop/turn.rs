@@ -7,8 +7,8 @@
 
 use std::rc::Rc;
 
-use shards::contract::{Difference, Event, Input, OutFrame};
-use shards::ids::{Nanos, ShardId};
+use shards::contract::{Input, OutFrame};
+use shards::ids::Nanos;
 use shards::request::RequestBatch;
 
 use super::state::State;
@@ -53,25 +53,6 @@ pub struct FollowUps {
     pub log_asked: bool,
     /// Whether another turn is due at once.
     pub again: bool,
-}
-
-/// The replicas of a shard that is led here hold different things.
-fn tell_difference(shard: ShardId, difference: &Difference) {
-    let digests: Vec<String> = difference
-        .digests
-        .iter()
-        .map(|(node, digest)| format!("node {node}: {digest:016x}"))
-        .collect();
-    let (index, digests) = (difference.index, digests.join(", "));
-    match difference.agreed {
-        Some(_) => tracing::error!(%shard, %index, digests, "a replica differs from a majority"),
-        None => tracing::error!(
-            %shard,
-            %index,
-            digests,
-            "replicas differ, and no majority agrees: nothing is rebuilt"
-        ),
-    }
 }
 
 impl State {
@@ -202,95 +183,6 @@ impl State {
                 self.link_down(to, None);
                 follow_ups.again = true;
             }
-        }
-    }
-
-    /// What concerns many shards at once, as after a start, is one line and not one each.
-    fn take_events(&mut self) {
-        let (mut formed, mut led, mut lost, mut step_ms) = (0, 0, 0, 0);
-        let (mut joining, mut restored, mut promoted) = (0, 0, 0);
-        for event in self.outputs.events.drain(..) {
-            match event {
-                Event::LeaderChanged(shard, view) => {
-                    self.cluster.set_leader(shard, view);
-                    tracing::debug!(%shard, term = %view.term, leader = ?view.leader, "leader");
-                }
-                Event::BecameLeader(shard, term) => {
-                    led += 1;
-                    tracing::debug!(%shard, %term, "leads");
-                }
-                Event::LostLeadership(shard, term) => {
-                    lost += 1;
-                    tracing::debug!(%shard, %term, "leads no longer");
-                }
-                Event::Formed(shard) => {
-                    formed += 1;
-                    tracing::debug!(%shard, "formed");
-                }
-                Event::Joining(shard) => {
-                    joining += 1;
-                    tracing::debug!(%shard, "asks to be taken in");
-                }
-                Event::SnapshotRestored(shard, index) => {
-                    restored += 1;
-                    tracing::debug!(%shard, %index, "restored from a snapshot");
-                }
-                Event::ClockStepped(shard, step) => {
-                    step_ms = step_ms.max(step.0);
-                    tracing::debug!(%shard, step_ms = step.0, "shard time steps forward");
-                }
-                Event::LeftBehind(shard, node) => {
-                    self.counters.followers_left_behind += 1;
-                    tracing::warn!(%shard, %node, "writes wait no longer for a slow follower");
-                }
-                Event::Swamped { arrears_bytes } => {
-                    self.counters.swampings += 1;
-                    tracing::warn!(arrears_bytes, "too much to apply: leaders are asked to pause");
-                }
-                Event::GaveWay { shard, to, delay } => {
-                    self.counters.shards_given_away += 1;
-                    let delay_ms = delay.0 / 1_000_000;
-                    tracing::warn!(%shard, %to, delay_ms, "too slow to lead: the shard is handed on");
-                }
-                Event::SnapshotInterrupted(shard, node) => {
-                    tracing::warn!(%shard, %node, "a snapshot begins anew: little room on disk");
-                }
-                Event::Promoted(shard) => {
-                    promoted += 1;
-                    tracing::debug!(%shard, "has become a voter");
-                }
-                Event::Recovered(shard, epoch) => {
-                    tracing::warn!(%shard, epoch, "goes on from this replica alone, as ordered");
-                }
-                Event::RecoverRefused(shard, reason) => {
-                    tracing::warn!(%shard, reason, "does not go on from this replica alone");
-                }
-                Event::Quarantined(shard, finding) => {
-                    tracing::error!(%shard, %finding, "the replica serves nobody any more");
-                }
-                Event::GivenUp(shard) => {
-                    tracing::warn!(%shard, "the replica was given up, to be filled anew");
-                }
-                Event::Rebuilt(shard, lasted) => {
-                    let milliseconds = lasted.0 / 1_000_000;
-                    tracing::warn!(%shard, milliseconds, "the replica was rebuilt");
-                }
-                Event::DigestsDiffer(shard, difference) => tell_difference(shard, &difference),
-                Event::ReplicaStopped(shard, reason) => {
-                    tracing::error!(%shard, reason, "the replica stopped for good");
-                }
-            }
-        }
-        self.counters.snapshots_restored += restored;
-        let core = self.here.core;
-        if formed + led + lost > 0 {
-            tracing::info!(%core, formed, led, lost, "shards formed; leaderships won and lost");
-        }
-        if step_ms >= 1_000 {
-            tracing::info!(%core, step_ms, "shard time makes up for an outage");
-        }
-        if joining + restored + promoted > 0 {
-            tracing::info!(%core, joining, restored, promoted, "replicas on their way to a voter");
         }
     }
 }

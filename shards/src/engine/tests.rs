@@ -612,14 +612,16 @@ fn a_watched_key_is_told_of_at_once_and_after_each_entry_that_concerns_it() {
 #[test]
 fn a_quota_shows_in_the_delay_also_where_ticks_keep_step_with_it() {
     const PERIOD: u64 = 100_000_000;
-    let (durability, tick) = (Durability::Memory, Nanos(PERIOD));
-    let mut engine = Core::new(CoreConfig { durability, tick, ..config() });
-    let (mut outputs, mut now) = (Outputs::default(), Now::default());
-    while now.monotonic.0 < 20 * PERIOD {
-        engine.step(now, Input::EndOfTurn, &mut outputs);
-        let wanted = outputs.next_deadline.0.max(now.monotonic.0 + 1_000);
-        let runs = wanted % PERIOD < PERIOD / 10;
-        now.monotonic.0 = if runs { wanted } else { wanted.next_multiple_of(PERIOD) };
+    for (running, is_slow) in [(PERIOD / 10, true), (PERIOD, false)] {
+        let (durability, tick) = (Durability::Memory, Nanos(PERIOD));
+        let mut engine = Core::new(CoreConfig { durability, tick, ..config() });
+        let (mut outputs, mut now) = (Outputs::default(), Now::default());
+        while now.monotonic.0 < 20 * PERIOD {
+            engine.step(now, Input::EndOfTurn, &mut outputs);
+            let wanted = outputs.next_deadline.0.max(now.monotonic.0 + 1_000);
+            let runs = wanted % PERIOD < running;
+            now.monotonic.0 = if runs { wanted } else { wanted.next_multiple_of(PERIOD) };
+        }
+        assert_eq!(engine.delays().0 > crate::contract::LEADER_DELAY_MAX, is_slow);
     }
-    assert!(engine.delays().0 > crate::contract::LEADER_DELAY_MAX, "{:?}", engine.delays());
 }

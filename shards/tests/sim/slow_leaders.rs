@@ -132,6 +132,16 @@ fn a_disk_that_is_a_little_slower_than_the_limit_costs_the_office_and_a_quicker_
 }
 
 #[test]
+fn one_slow_write_of_a_quiet_log_costs_no_office() {
+    let mut play = play(Options { durability: Durability::Fsync, ..quiet() });
+    let until = play.stage.world.now + 3 * PERIOD;
+    play.stage.world.seat_mut(at(1)).expect("it runs").disk_stalled_until = until;
+    play.write(Load::Writers(1), MILLI);
+    play.write(NOTHING, 5 * SECOND);
+    assert_eq!(play.stage.world.checkers.given_to, []);
+}
+
+#[test]
 fn a_leader_that_stops_prefers_a_successor_that_is_quick() {
     let mut play = play(quiet());
     write_beside(&mut play, Slow::Processor, &[2], NOTHING, SECOND);
