@@ -3,6 +3,8 @@
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::rc::Rc;
+use std::task::{Context, Waker};
+use std::time::Duration;
 
 use proto::peer::{Acceptance, Endpoint, Hello, HelloReply, Parsed, PeerError};
 use shards::contract::Lane;
@@ -309,6 +311,35 @@ fn what_was_left_unread_of_a_former_link_is_not_passed_on() {
         let state = shared.state.borrow();
         assert_eq!(state.counters.peer_frames_in, 0);
         assert!(state.peers.listens_to(there, &present));
+    });
+}
+
+#[test]
+fn a_peer_is_heard_before_a_crowd_of_clients_that_were_ready_earlier() {
+    on_an_executor(|| async {
+        let shared = Plan { nodes: 2, ..Plan::single() }.assemble().shared;
+        let there = Address { node: NodeId(2), core: CoreIndex(0) };
+        shared.state.borrow_mut().note_cores(there.node, 1);
+        let open = |_| {
+            let (near, far) = socket_pair();
+            (Rc::new(Stream::new(near.into(), &shared.sockets).expect("a stream")), far)
+        };
+        // The last is the peer. One look tells of 256 sockets.
+        let pairs: Vec<_> = (0..260).map(open).collect();
+        let link = &pairs[259].0;
+        let serial = shared.link_up(there, link, 1, 100);
+        let mut reading = std::pin::pin!(read_turn_lane(&shared, there, link, serial));
+        let mut look_and_read = || {
+            shared.sockets.look(Duration::ZERO);
+            assert!(reading.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        };
+        (0..3).for_each(|_| look_and_read());
+        for (near, far) in &pairs {
+            (&*far).write_all(&frame()).expect("written");
+            wait_until("it has arrived", || near.unread_bytes() > 0);
+        }
+        look_and_read();
+        assert_eq!(shared.state.borrow().counters.peer_frames_in, 1);
     });
 }
 
