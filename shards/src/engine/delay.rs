@@ -9,6 +9,9 @@
 //! if that is more. So requests pay nothing for the measurement, and with the default tick an idle
 //! core does not wake for it. It does not tell why a core is late, and sees nothing of its links.
 //!
+//! The *lateness* is the same without the log. Writes do not wait for a follower with much of it.
+//! Long writes of the log are no such reason: they come with catching up, which needs that waiting.
+//!
 //! A core that leads nothing may be quick for that very reason. Therefore it *remembers* the delay
 //! for which it gave a shard away, and tells that instead, for a time that doubles with each relapse.
 //!
@@ -48,6 +51,7 @@ pub struct Delay {
     /// When the last sample was taken.
     sampled: Option<Nanos>,
     mean: Nanos,
+    mean_lateness: Nanos,
     /// When shards are given away next, while the core is slow.
     next_step: Option<Nanos>,
     /// How many may still be in this step.
@@ -71,6 +75,7 @@ impl Delay {
             step_shards: led_shards.div_ceil(STEPS),
             sampled: None,
             mean: Nanos(0),
+            mean_lateness: Nanos(0),
             next_step: None,
             allowed_shards: 0,
             given_shards: 0,
@@ -87,8 +92,8 @@ impl Delay {
     /// Takes it. The log's latest write has taken so long.
     pub fn sample(&mut self, now: Nanos, write_time: Nanos) {
         let lateness = if self.sampled.is_some() { now.0 - self.due().0 } else { 0 };
-        let sample = lateness.max(write_time.0).min(SAMPLE_MAX.0);
-        self.mean = Nanos((self.mean.0 * (SAMPLE_PARTS - 1) + sample) / SAMPLE_PARTS);
+        self.mean = averaged(self.mean, lateness.max(write_time.0));
+        self.mean_lateness = averaged(self.mean_lateness, lateness);
         self.sampled = Some(now);
         let is_slow = self.limit.0 > 0 && self.mean > self.limit;
         self.next_step = is_slow.then(|| self.next_step.unwrap_or(Nanos(now.0 + PATIENCE.0)));
@@ -109,6 +114,16 @@ impl Delay {
     /// What leaders are told: what it would be if the core led, as far as that is known.
     pub fn told(&self) -> Millis {
         Millis(self.mean.max(self.in_memory().map_or(Nanos(0), |it| it.delay)).0 / MILLISECOND)
+    }
+
+    /// What they are told besides, which is never of an earlier time.
+    pub fn told_lateness(&self) -> Millis {
+        Millis(self.mean_lateness.0 / MILLISECOND)
+    }
+
+    /// Whether a follower that has told this lateness has far less processor time than this core.
+    pub fn is_starved(&self, lateness: Millis) -> bool {
+        self.limit.0 > 0 && nanoseconds(lateness) > self.limit.0.max(self.mean.0 * GIVING_RATIO)
     }
 
     fn in_memory(&self) -> Option<Remembered> {
@@ -163,6 +178,10 @@ impl Delay {
         };
         self.remembered = Some(Remembered { delay, until: Nanos(self.now().0 + lasts.0), lasts });
     }
+}
+
+fn averaged(mean: Nanos, sample_ns: u64) -> Nanos {
+    Nanos((mean.0 * (SAMPLE_PARTS - 1) + sample_ns.min(SAMPLE_MAX.0)) / SAMPLE_PARTS)
 }
 
 /// It has come from another node, and may be anything.
@@ -226,6 +245,14 @@ mod tests {
             assert!(!delay.gives_away());
             delay.mean().0 == 0
         });
+    }
+
+    #[test]
+    fn nobody_is_starved_by_its_disk_or_beside_a_core_that_is_as_slow() {
+        let (quick, mut slow) = (Delay::new(LEADER_DELAY_MAX, 1), Delay::new(LEADER_DELAY_MAX, 1));
+        sample_until(&mut slow, SLOW, Delay::gives_away);
+        assert!(!quick.is_starved(slow.told_lateness()));
+        assert!(quick.is_starved(slow.told()) && !slow.is_starved(slow.told()));
     }
 
     #[test]

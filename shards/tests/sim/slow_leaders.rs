@@ -3,7 +3,7 @@
 //! It gets one turn in a tenth of a second, or its disk ends a write only now and then. Clients write to
 //! node 2, and node 1 is the one that is slow.
 
-use shards::contract::{AdminCommand, Durability, Role};
+use shards::contract::{AdminCommand, Durability, LEADER_DELAY_MAX, Role};
 use shards::ids::{NodeId, ShardId};
 
 use crate::laggards::{Load, Play};
@@ -139,6 +139,20 @@ fn one_slow_write_of_a_quiet_log_costs_no_office() {
     play.write(Load::Writers(1), MILLI);
     play.write(NOTHING, 5 * SECOND);
     assert_eq!(play.stage.world.checkers.given_to, []);
+}
+
+#[test]
+fn writes_do_not_wait_for_a_starved_follower_and_do_again_when_it_has_its_processor_back() {
+    for leader_delay_max in [LEADER_DELAY_MAX.0, 0] {
+        let options = Options { leader_delay_max, arrears_bytes_min: 16 << 20, ..quiet() };
+        let mut play = Play::with(options, 8);
+        write_beside(&mut play, Slow::Processor, &[3], NOTHING, SECOND);
+        let waited = write_beside(&mut play, Slow::Processor, &[3], Load::Writers(8), 4 * SECOND);
+        assert_eq!(waited == 0, leader_delay_max > 0, "{waited} writes have waited");
+        play.write(NOTHING, 8 * SECOND);
+        play.slow_down(40);
+        assert_eq!(play.write(Load::Writers(8), 3 * SECOND).snapshots, 0);
+    }
 }
 
 #[test]

@@ -1,9 +1,9 @@
 //! A leader on a slow core gives its shard to a follower on a quick one.
 //!
 //! What is slow, and how many shards go at a time, is the core's to say ([`Delay`]). Here is what
-//! followers have told of theirs. That travels in `log_term` of the answers to heartbeats, which
-//! have no other use for it, so that acknowledgements of entries stay as they are. Nodes of earlier
-//! versions say zero, and ignore it.
+//! followers have told of theirs. The delay travels in `log_term` of the answers to heartbeats and
+//! the lateness in `index`, which have no other use there, so that acknowledgements of entries stay
+//! as they are. Nodes of earlier versions say zero, and ignore both.
 //!
 //! Invariant: a leader judges by what it has heard in its present office.
 
@@ -22,15 +22,27 @@ const SETTLING_TICKS: u32 = 40;
 #[derive(Debug, Default)]
 pub(super) struct FollowerDelays {
     /// Those that have told any: mostly none, which spares an idle core a look at other memory.
-    told: Vec<(NodeId, Millis)>,
+    told: Vec<Told>,
     settled_ticks: u32,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Told {
+    by: NodeId,
+    delay: Millis,
+    lateness: Millis,
 }
 
 impl FollowerDelays {
     /// What a follower has said last.
     pub fn of(&self, follower: u64) -> Millis {
-        let told = self.told.iter().find(|(node, _)| *node == ReplicaId(follower).node());
-        told.map_or(Millis(0), |(_, delay)| *delay)
+        let told = self.told.iter().find(|told| told.by == ReplicaId(follower).node());
+        told.map_or(Millis(0), |told| told.delay)
+    }
+
+    /// Whether one of them has far less processor time than a core with this delay.
+    pub fn is_any_starved(&self, own: &Delay) -> bool {
+        self.told.iter().any(|told| own.is_starved(told.lateness))
     }
 }
 
@@ -38,7 +50,7 @@ impl FollowerDelays {
 #[inline]
 pub fn tell_delay(delay: &Delay, message: &mut Message) {
     if message.msg_type == MessageType::MsgHeartbeatResponse as i32 {
-        message.log_term = delay.told().0;
+        (message.log_term, message.index) = (delay.told().0, delay.told_lateness().0);
     }
 }
 
@@ -50,9 +62,10 @@ impl Replica {
         {
             return;
         }
-        let (follower, told) = (ReplicaId(message.from).node(), &mut self.follower_delays.told);
-        told.retain(|(node, _)| *node != follower);
-        told.extend((message.log_term > 0).then_some((follower, Millis(message.log_term))));
+        let (by, told) = (ReplicaId(message.from).node(), &mut self.follower_delays.told);
+        let (delay, lateness) = (Millis(message.log_term), Millis(message.index));
+        told.retain(|told| told.by != by);
+        told.extend((delay.0 > 0).then_some(Told { by, delay, lateness }));
     }
 
     /// Once per tick of a leader: gives the shard away if the core wants that and somebody is fit
@@ -129,7 +142,8 @@ mod tests {
     #[test]
     fn a_new_office_begins_without_what_was_heard_in_the_last() {
         let mut replica = leader();
-        replica.follower_delays.told.push((NodeId(2), Millis(50)));
+        let told = Told { by: NodeId(2), delay: Millis(50), lateness: Millis(0) };
+        replica.follower_delays.told.push(told);
         replica.follower_delays.settled_ticks = SETTLING_TICKS;
         with_courier(|courier| replica.note_office(courier));
         let delays = &replica.follower_delays;

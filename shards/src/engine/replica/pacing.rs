@@ -12,8 +12,9 @@
 //! caught up or the leader takes office anew (ADR 45).
 //!
 //! What never waits here: reads, unless they follow a write of their connection, and entries
-//! without commands. Nobody waits for a member that is silent, or for its first snapshot. During
-//! a further one the log is [rationed](super::rationing).
+//! without commands. Nobody waits for a member that is silent, or says that it is
+//! [starved](crate::engine::delay) of processor time, or for its first snapshot. During a further
+//! one the log is [rationed](super::rationing).
 //!
 //! Invariant: while commands are held, each tick looks whether that has to end.
 
@@ -112,10 +113,13 @@ impl Pacing {
 
     /// Has nobody waited for, twice as long as the last time.
     pub fn pause(&mut self) {
-        self.lift();
-        self.rationed_bytes = usize::MAX;
-        self.pause_ticks = self.next_pause_ticks;
+        self.pause_for(self.next_pause_ticks);
         self.next_pause_ticks = PAUSE_TICKS_MAX.min(2 * self.pause_ticks);
+    }
+
+    fn pause_for(&mut self, ticks: u32) {
+        self.lift();
+        (self.rationed_bytes, self.pause_ticks) = (usize::MAX, ticks);
     }
 }
 
@@ -141,6 +145,10 @@ impl Replica {
             && members().all(|(&id, _)| id == self.me.0 || self.keeps_up(id))
         {
             self.pacing.forgive();
+        }
+        // The other follower is needed for a majority then, and so is waited for anyway.
+        if self.follower_delays.is_any_starved(courier.delay) {
+            self.pacing.pause_for(self.pacing.pause_ticks.max(PAUSE_TICKS_MIN));
         }
         // A ration has just been raised, and may be too little all the same.
         let is_rationed = self.log.bytes() + self.gathered_bytes >= self.pacing.rationed_bytes;
