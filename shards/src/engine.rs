@@ -277,8 +277,8 @@ impl Core {
         self.outbox.cores_of(node)
     }
 
-    /// For how long this core has kept requests waiting for its CPU or its disk of late, on average;
-    /// and what it tells its leaders, which may be that of an earlier time.
+    /// For how long this core has kept requests waiting for its CPU or its disk of late, on
+    /// average; and what it tells its leaders, which may be that of an earlier time.
     pub fn delays(&self) -> (Nanos, Millis) {
         (self.delay.mean(), self.delay.told())
     }

@@ -176,8 +176,10 @@ fn a_node_with_little_processor_time_gives_its_shards_away_and_gets_them_back() 
         let mut lines = metrics.lines();
         lines.any(|it| it.starts_with("coracle_core_shards_given_away") && !it.ends_with(" 0"))
     });
-    let log = std::fs::read_to_string(cluster.log_path(3)).expect("a log");
-    assert!(log.contains("too slow to lead"), "{log}");
+    cluster.wait("and so does its log", Duration::from_secs(20), || {
+        let log = std::fs::read_to_string(cluster.log_path(3)).unwrap_or_default();
+        log.contains("too slow to lead")
+    });
     cluster.wait("node 3 leads its part again", Duration::from_secs(120), || leads(Some(&2)));
 }
 

@@ -13,7 +13,7 @@
 //! Long writes of the log are no such reason: they come with catching up, which needs that waiting.
 //!
 //! A core that leads nothing may be quick for that very reason. Therefore it *remembers* the delay
-//! for which it gave a shard away, and tells that instead, for a time that doubles with each relapse.
+//! for which it gave a shard away, and tells that instead, for a time that each relapse doubles.
 //!
 //! Nothing here decides what is true: handing over is safe at any moment.
 
@@ -27,7 +27,7 @@ const SAMPLE_INTERVAL: Nanos = Nanos(50 * MILLISECOND);
 const SAMPLE_PARTS: u64 = 8;
 /// What a sample counts for at most. With more, a single pause would look like a long slowness.
 const SAMPLE_MAX: Nanos = Nanos(500 * MILLISECOND);
-/// For how long a core is slow before it gives anything away,
+/// For how long a core is slow before it gives anything away or tells its lateness,
 const PATIENCE: Nanos = Nanos(2_000 * MILLISECOND);
 /// and how long it waits then for whether that has helped.
 const STEP_INTERVAL: Nanos = Nanos(1_000 * MILLISECOND);
@@ -52,6 +52,8 @@ pub struct Delay {
     sampled: Option<Nanos>,
     mean: Nanos,
     mean_lateness: Nanos,
+    /// Since when that has been above the limit.
+    late_since: Option<Nanos>,
     /// When shards are given away next, while the core is slow.
     next_step: Option<Nanos>,
     /// How many may still be in this step.
@@ -76,6 +78,7 @@ impl Delay {
             sampled: None,
             mean: Nanos(0),
             mean_lateness: Nanos(0),
+            late_since: None,
             next_step: None,
             allowed_shards: 0,
             given_shards: 0,
@@ -94,6 +97,7 @@ impl Delay {
         let lateness = if self.sampled.is_some() { now.0 - self.due().0 } else { 0 };
         self.mean = averaged(self.mean, lateness.max(write_time.0));
         self.mean_lateness = averaged(self.mean_lateness, lateness);
+        self.late_since = (self.mean_lateness > self.limit).then(|| self.late_since.unwrap_or(now));
         self.sampled = Some(now);
         let is_slow = self.limit.0 > 0 && self.mean > self.limit;
         self.next_step = is_slow.then(|| self.next_step.unwrap_or(Nanos(now.0 + PATIENCE.0)));
@@ -116,9 +120,10 @@ impl Delay {
         Millis(self.mean.max(self.in_memory().map_or(Nanos(0), |it| it.delay)).0 / MILLISECOND)
     }
 
-    /// What they are told besides, which is never of an earlier time.
+    /// What they are told besides, once it has lasted: who has paused once is worth waiting for.
     pub fn told_lateness(&self) -> Millis {
-        Millis(self.mean_lateness.0 / MILLISECOND)
+        let has_lasted = self.late_since.is_some_and(|since| since.0 + PATIENCE.0 <= self.now().0);
+        Millis(if has_lasted { self.mean_lateness.0 / MILLISECOND } else { 0 })
     }
 
     /// Whether a follower that has told this lateness has far less processor time than this core.
@@ -242,7 +247,7 @@ mod tests {
         delay.sample(MEMORY_MAX, Nanos(0));
         assert!(delay.mean() > LEADER_DELAY_MAX);
         sample_until(&mut delay, Nanos(0), |delay| {
-            assert!(!delay.gives_away());
+            assert!(!delay.gives_away() && delay.told_lateness().0 == 0);
             delay.mean().0 == 0
         });
     }

@@ -1,7 +1,7 @@
 //! A node that leads is slow, and yet answers often enough to stay in office.
 //!
-//! It gets one turn in a tenth of a second, or its disk ends a write only now and then. Clients write to
-//! node 2, and node 1 is the one that is slow.
+//! It gets one turn in a tenth of a second, or its disk ends a write only now and then. Clients
+//! write to node 2, and node 1 is the one that is slow.
 
 use shards::contract::{AdminCommand, Durability, LEADER_DELAY_MAX, Role};
 use shards::ids::{NodeId, ShardId};
@@ -146,7 +146,7 @@ fn writes_do_not_wait_for_a_starved_follower_and_do_again_when_it_has_its_proces
     for leader_delay_max in [LEADER_DELAY_MAX.0, 0] {
         let options = Options { leader_delay_max, arrears_bytes_min: 16 << 20, ..quiet() };
         let mut play = Play::with(options, 8);
-        write_beside(&mut play, Slow::Processor, &[3], NOTHING, SECOND);
+        write_beside(&mut play, Slow::Processor, &[3], NOTHING, 3 * SECOND);
         let waited = write_beside(&mut play, Slow::Processor, &[3], Load::Writers(8), 4 * SECOND);
         assert_eq!(waited == 0, leader_delay_max > 0, "{waited} writes have waited");
         play.write(NOTHING, 8 * SECOND);
