@@ -279,3 +279,17 @@ impl Journal {
         self.writer.as_mut()?.release()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wal::tests::config;
+
+    #[test]
+    fn a_slow_write_counts_once_although_no_other_follows_it() {
+        let config = CoreConfig { durability: Durability::Fsync, ..config() };
+        let mut journal = Journal::new(&config, &Recovered::default());
+        journal.write_time = Nanos(300_000_000);
+        assert_eq!([1, 2].map(|now| journal.take_write_time(Nanos(now)).0), [300_000_000, 0]);
+    }
+}

@@ -132,16 +132,6 @@ fn a_disk_that_is_a_little_slower_than_the_limit_costs_the_office_and_a_quicker_
 }
 
 #[test]
-fn one_slow_write_of_a_quiet_log_costs_no_office() {
-    let mut play = play(Options { durability: Durability::Fsync, ..quiet() });
-    let until = play.stage.world.now + 3 * PERIOD;
-    play.stage.world.seat_mut(at(1)).expect("it runs").disk_stalled_until = until;
-    play.write(Load::Writers(1), MILLI);
-    play.write(NOTHING, 5 * SECOND);
-    assert_eq!(play.stage.world.checkers.given_to, []);
-}
-
-#[test]
 fn writes_do_not_wait_for_a_starved_follower_and_do_again_when_it_has_its_processor_back() {
     for leader_delay_max in [LEADER_DELAY_MAX.0, 0] {
         let options = Options { leader_delay_max, arrears_bytes_min: 16 << 20, ..quiet() };
