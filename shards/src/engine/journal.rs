@@ -69,6 +69,7 @@ pub struct Journal {
     /// When the last write began, and whether it was short.
     began: Nanos,
     is_short: bool,
+    /// How long the last one that has ended took, until that is asked for.
     write_time: Nanos,
     slow_writes: u8,
 }

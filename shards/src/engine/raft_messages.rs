@@ -14,7 +14,8 @@
 //! | 1 and more | length of the context, and its bytes |
 //! | each entry | type (1), term (8), length of the data (4), data; its place tells its index |
 //!
-//! In appends and heartbeats the hint tells what followers keep (`replica/retention.rs`).
+//! In appends and heartbeats the hint tells what followers keep (`replica/retention.rs`). Answers
+//! carry arrears and delays in fields that raft-rs leaves unused (`arrears.rs`, `giving_way.rs`).
 //!
 //! What must not be added here: a second pass over a message, an allocation per field. Bytes that
 //! are no message are `None`, never a panic, and nothing is reserved by a length that was not
