@@ -377,16 +377,16 @@ impl Cluster {
         all[all.len().saturating_sub(lines)..].join("\n")
     }
 
-    /// Lines of the logs that tell of a panic.
-    pub fn panics(&self) -> Vec<String> {
-        let mut panics = Vec::new();
+    /// The lines of all logs that have this text in them.
+    pub fn logged(&self, text: &str) -> Vec<String> {
+        let mut found = Vec::new();
         for node in 1..=self.shape.nodes {
             let log = std::fs::read(self.log_path(node)).unwrap_or_default();
             let log = String::from_utf8_lossy(&log);
-            let lines = log.lines().filter(|line| line.contains("panicked at"));
-            panics.extend(lines.map(|line| format!("node {node}: {line}")));
+            let lines = log.lines().filter(|line| line.contains(text));
+            found.extend(lines.map(|line| format!("node {node}: {line}")));
         }
-        panics
+        found
     }
 }
 

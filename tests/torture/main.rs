@@ -15,6 +15,7 @@
 //! - `CORACLE_TORTURE_SECONDS`: how long faults happen, per run.
 //! - `CORACLE_TORTURE_SEED`: what they are drawn from; `random` draws the seed from the clock.
 //! - `CORACLE_TORTURE_DURABILITY`: `memory` or `fsync`, where only one of them is wanted.
+//! - `CORACLE_TORTURE_FAULT`: a [`schedule::Kind`], where only episodes with it are wanted.
 //! - `CORACLE_TORTURE_BINARY`: another binary than the one just built.
 
 mod ballast;
@@ -75,6 +76,10 @@ fn number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
 }
 
+fn wanted_fault() -> String {
+    std::env::var("CORACLE_TORTURE_FAULT").unwrap_or_default()
+}
+
 fn seed() -> u64 {
     let from_clock = || {
         let elapsed = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
@@ -126,9 +131,10 @@ fn run(durability: Durability, reads: &'static str) {
         panic!(
             "{} failures; the first:\n{}\nagain: CORACLE_TORTURE_SEED={seed} \
              CORACLE_TORTURE_SECONDS={seconds} CORACLE_TORTURE_DURABILITY={name} \
-             cargo test --test torture -- --nocapture",
+             CORACLE_TORTURE_FAULT={} cargo test --test torture -- --nocapture",
             failures.len(),
-            failures[0]
+            failures[0],
+            wanted_fault()
         );
     }
 }
@@ -156,7 +162,7 @@ fn torture(
         keeper.run();
         keeper
     });
-    let mut schedule = Schedule::new(seed, &cluster.shape, small_disk);
+    let mut schedule = Schedule::new(seed, &cluster.shape, small_disk, wanted_fault());
     let mut nemesis = Nemesis::new(cluster, &record);
     nemesis.run(&mut schedule, Instant::now() + duration);
     if !record.has_failed() {
@@ -172,10 +178,11 @@ fn torture(
         keeper.finish();
     }
     report(&record, &nemesis, &keeper.findings);
+    println!("slow cores gave way {} times", cluster.logged("too slow to lead").len());
     if !record.has_failed() {
         check_end(cluster, &record);
     }
-    cluster.panics().into_iter().for_each(|panic| record.fail(panic));
+    cluster.logged("panicked at").into_iter().for_each(|panic| record.fail(panic));
     record.failures()
 }
 

@@ -91,7 +91,7 @@ impl<'a> Nemesis<'a> {
     }
 
     fn take(&mut self, step: &Step) {
-        if !matches!(step, Step::Rule(_, _, Rule::Pass) | Step::Reset(..)) {
+        if !matches!(step, Step::Rule(_, _, Rule::Pass) | Step::Reset(..) | Step::Breathe(..)) {
             self.say(&format!("  {step:?}"));
         }
         match *step {
@@ -108,6 +108,11 @@ impl<'a> Nemesis<'a> {
             Step::Continue(node) => {
                 self.cluster.carry_on(node);
                 self.record.trouble.end(node);
+            }
+            Step::Breathe(node, runs) => {
+                self.cluster.carry_on(node);
+                pause(runs);
+                self.cluster.stop(node);
             }
             Step::Terminate(node) => self.terminate(node),
             Step::Wipe(node) => {

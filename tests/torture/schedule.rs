@@ -26,6 +26,8 @@ pub enum Step {
     Stop(u16),
     /// SIGCONT.
     Continue(u16),
+    /// Let a stopped node run for so long.
+    Breathe(u16, Duration),
     /// SIGTERM, and wait for the end.
     Terminate(u16),
     /// Remove what is in a data directory.
@@ -65,6 +67,8 @@ pub enum Kind {
     Pause,
     /// SIGSTOP of a node that is cut off until some time after it woke.
     PauseCutOff,
+    /// A node runs for a small part of the time, as under a quota, and so gives its shards away.
+    Starve,
     /// SIGTERM and a restart.
     Terminate,
     /// SIGTERM of one node after the other.
@@ -108,22 +112,39 @@ pub struct Schedule {
     shards: u16,
     /// The node whose disk can be filled.
     small_disk: Option<u16>,
+    /// What the name of a fault in each episode begins with.
+    wanted: String,
 }
+
+/// So many episodes are drawn at most to find one with a wanted fault.
+const DRAWS_MAX: usize = 100_000;
+/// The period of a quota of processor time, as Linux has it by default.
+const QUOTA_PERIOD: Duration = ms(100);
 
 const fn ms(milliseconds: u64) -> Duration {
     Duration::from_millis(milliseconds)
 }
 
 impl Schedule {
-    /// The schedule of a seed.
-    pub fn new(seed: u64, shape: &Shape, small_disk: Option<u16>) -> Self {
+    /// The schedule of a seed, less the episodes without a [`Kind`] whose name begins as `wanted`.
+    pub fn new(seed: u64, shape: &Shape, small_disk: Option<u16>, wanted: String) -> Self {
         let Shape { nodes, shards, durability, .. } = *shape;
         let random = Random::stream(seed, "schedule");
-        Schedule { random, durability, nodes, shards, small_disk }
+        Schedule { random, durability, nodes, shards, small_disk, wanted }
     }
 
-    /// The next episode.
+    /// The next episode. Panics if the wanted fault does not happen in such a cluster.
     pub fn next(&mut self) -> Episode {
+        for _ in 0..DRAWS_MAX {
+            let episode = self.draw();
+            if episode.kinds.iter().any(|kind| format!("{kind:?}").starts_with(&self.wanted)) {
+                return episode;
+            }
+        }
+        panic!("no fault is named {} here", self.wanted);
+    }
+
+    fn draw(&mut self) -> Episode {
         let quiet = ms(match self.random.chance(25) {
             true => self.random.between(2_000, 5_000),
             false => self.random.between(200, 1_500),
@@ -159,10 +180,14 @@ impl Schedule {
     fn draw_process_fault(&mut self, episode: &mut Episode) {
         let begin = ms(self.random.below(300));
         match self.random.below(100) {
-            0..30 => self.draw_kill(episode, begin),
+            0..30 => {
+                let node = self.node();
+                self.draw_kill(episode, begin, node);
+            }
             30..38 if self.durability == Durability::Fsync => self.draw_kill_all(episode, begin),
             30..45 => self.draw_wipe(episode, begin),
-            45..65 => self.draw_pause(episode, begin),
+            45..57 => self.draw_pause(episode, begin),
+            57..65 => self.draw_starving(episode, begin),
             65..80 => self.draw_pause_cut_off(episode, begin),
             80..92 => {
                 episode.kinds.push(Kind::Terminate);
@@ -182,8 +207,7 @@ impl Schedule {
         (self.durability == Durability::Memory).then_some(node)
     }
 
-    fn draw_kill(&mut self, episode: &mut Episode, begin: Duration) {
-        let node = self.node();
+    fn draw_kill(&mut self, episode: &mut Episode, begin: Duration, node: u16) {
         let mut cores = self.cores(episode);
         episode.loses = self.loss(node);
         episode.steps.push((begin, Step::Kill(node)));
@@ -272,6 +296,24 @@ impl Schedule {
         for (a, b) in pairs(self.nodes).filter(|(a, b)| *a == node || *b == node) {
             episode.steps.push((begin, Step::Rule(a, b, Rule::Hold)));
             episode.steps.push((returns, Step::Rule(a, b, Rule::Pass)));
+        }
+    }
+
+    /// A node begins to give shards away after two seconds. Another may be killed around then, so
+    /// that a successor is gone, and the starved one is needed for a majority.
+    fn draw_starving(&mut self, episode: &mut Episode, begin: Duration) {
+        episode.kinds.push(Kind::Starve);
+        let node = self.node();
+        let runs = ms(self.random.between(3, 25));
+        let periods = self.random.between(35, 90) as u32;
+        episode.steps.push((begin, Step::Stop(node)));
+        for period in 1..periods {
+            episode.steps.push((begin + QUOTA_PERIOD * period, Step::Breathe(node, runs)));
+        }
+        episode.steps.push((begin + QUOTA_PERIOD * periods, Step::Continue(node)));
+        if self.random.chance(40) {
+            let at = begin + ms(self.random.between(2_000, 5_000));
+            self.draw_kill(episode, at, node % self.nodes + 1);
         }
     }
 
