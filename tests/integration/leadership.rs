@@ -169,14 +169,17 @@ fn a_node_with_little_processor_time_gives_its_shards_away_and_gets_them_back() 
         let (id, is_over) = (cluster.process_id(3), &is_over);
         scope.spawn(move || starve(id, is_over));
         cluster.wait("node 3 leads nothing", STARVED_MAX, || leads(None));
+        cluster.wait("node 3 tells its delay", STARVED_MAX, || {
+            let gauges = ["coracle_core_delay_nanoseconds", "coracle_core_told_delay_nanoseconds"];
+            let delays_ms = gauges.map(|gauge| metric(&cluster, gauge) / 1_000_000);
+            delays_ms.into_iter().chain([listed_delay_ms(&cluster)]).all(|ms| SLOW_MS.contains(&ms))
+        });
         is_over.store(true, Ordering::Relaxed);
     });
-    cluster.wait("node 3 says why", Duration::from_secs(20), || {
-        let (_, metrics) = cluster.http(3, "/metrics").unwrap_or_default();
-        let mut lines = metrics.lines();
-        lines.any(|it| it.starts_with("coracle_core_shards_given_away") && !it.ends_with(" 0"))
+    cluster.wait("node 3 counts them", Duration::from_secs(20), || {
+        metric(&cluster, "coracle_core_shards_given_away_total") > 0
     });
-    cluster.wait("and so does its log", Duration::from_secs(20), || {
+    cluster.wait("its log says why", Duration::from_secs(20), || {
         let log = std::fs::read_to_string(cluster.log_path(3)).unwrap_or_default();
         log.contains("too slow to lead")
     });
@@ -184,6 +187,27 @@ fn a_node_with_little_processor_time_gives_its_shards_away_and_gets_them_back() 
 }
 
 const STARVED_MAX: Duration = Duration::from_secs(60);
+/// The delays for which a core gives way: from the default limit to what a sample counts at most.
+const SLOW_MS: std::ops::RangeInclusive<u64> = 20..=500;
+
+/// A metric of the one core of node 3; zero if it does not say.
+fn metric(cluster: &Cluster, name: &str) -> u64 {
+    let (_, metrics) = cluster.http(3, "/metrics").unwrap_or_default();
+    metrics.lines().find(|line| line.starts_with(name)).map_or(0, last_number)
+}
+
+/// The last column of `coracle cores` for it.
+fn listed_delay_ms(cluster: &Cluster) -> u64 {
+    let output = Command::new(env!("CARGO_BIN_EXE_coracle"))
+        .args(["cores", "--addr", &cluster.socket(3, 7480).to_string()])
+        .output()
+        .expect("coracle cores runs");
+    last_number(&String::from_utf8_lossy(&output.stdout))
+}
+
+fn last_number(text: &str) -> u64 {
+    text.split_whitespace().last().and_then(|word| word.parse().ok()).unwrap_or(0)
+}
 
 /// Lets a child process run for an eighth of the time.
 fn starve(id: i32, is_over: &AtomicBool) {
