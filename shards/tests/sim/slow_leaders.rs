@@ -89,6 +89,17 @@ fn where_all_are_slow_the_preferred_leader_gets_its_shard_and_keeps_it() {
 }
 
 #[test]
+fn where_all_disks_are_too_slow_to_hand_over_under_load_that_is_done_once_writes_pause() {
+    let mut play = play(Options { durability: Durability::Fsync, ..quiet() });
+    play.stage.transfer(1, 2);
+    play.write(NOTHING, PERIOD);
+    write_beside(&mut play, Slow::Disk(PERIOD), &[1, 2, 3], WRITES, 10 * SECOND);
+    assert!(play.stage.leads(2));
+    write_beside(&mut play, Slow::Disk(PERIOD), &[1, 2, 3], NOTHING, 4 * SECOND);
+    assert!(play.stage.leads(1));
+}
+
+#[test]
 fn a_shard_goes_to_no_follower_that_is_slow_as_well() {
     let mut play = play(Options { shards: 6, ..quiet() });
     write_beside(&mut play, Slow::Processor, &[1, 2], NOTHING, 10 * SECOND);
