@@ -98,7 +98,10 @@ mod tests {
     use super::super::arrears::Arrears;
     use super::super::tests::{id, leader, with_courier};
     use super::*;
-    use crate::ids::Nanos;
+    use crate::contract::{CoreConfig, ReadMode};
+    use crate::engine::lease::Lease;
+    use crate::ids::{Nanos, Term};
+    use crate::wal::tests::config;
 
     /// A leader whose followers, nodes 2 and 3, have all entries and these arrears.
     fn leader_of(arrears: [Arrears; 2]) -> Replica {
@@ -137,6 +140,17 @@ mod tests {
             assert_eq!(successor(&mut replica, &[]), Some((SETTLING_TICKS, id(2).0)));
             replica.raw.raft.abort_leader_transfer();
         }
+    }
+
+    #[test]
+    fn who_gives_way_reads_by_its_lease_no_longer() {
+        let mut replica = leader_of([Arrears::None; 2]);
+        let term = Term(replica.raw.raft.term);
+        replica.lease = Lease::new(&CoreConfig { reads: ReadMode::Lease, ..config() });
+        replica.lease.extend(term, Nanos(0));
+        assert!(replica.lease.holds(term, Nanos(1)));
+        assert!(successor(&mut replica, &[]).is_some());
+        assert!(!replica.lease.holds(term, Nanos(1)));
     }
 
     #[test]
