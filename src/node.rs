@@ -18,7 +18,8 @@ use std::time::{Duration, Instant};
 
 use proto::peer::Settings;
 use shards::contract::{
-    ARREARS_BYTES_MIN, CoreConfig, Durability, SCRUB_PASS_MIN, STUB_BYTES_MIN, WINDOW_BYTES_MIN,
+    ARREARS_BYTES_MIN, CALM_TICKS_MAX, CoreConfig, Durability, SCRUB_PASS_MIN, STUB_BYTES_MIN,
+    WINDOW_BYTES_MIN,
 };
 use shards::ids::{Address, CoreIndex, Millis, Nanos};
 use shards::wal::LogIdentity;
@@ -223,6 +224,7 @@ fn engine_config(config: &NodeConfig, core: CoreIndex) -> Result<CoreConfig, Sta
         parked_bytes_max: PARKED_BYTES_MAX,
         window_bytes_min: WINDOW_BYTES_MIN,
         arrears_bytes_min: ARREARS_BYTES_MIN,
+        calm_ticks_max: CALM_TICKS_MAX,
         leader_delay_max: nanos(config.leader_delay_max),
         seed: startup::random()?,
     })

@@ -14,8 +14,8 @@ use proto::resp::request::{Parsed, RequestParser};
 use proto::slot::slot_of;
 use shards::command::{Command, Expiry, Operation, SetCondition};
 use shards::contract::{
-    ARREARS_BYTES_MIN, CoreConfig, DiskOperation, Durability, Input, LEADER_DELAY_MAX, Now,
-    Outputs, ReadMode, SCRUB_PASS_MIN, STUB_BYTES_MIN, WINDOW_BYTES_MIN,
+    ARREARS_BYTES_MIN, CALM_TICKS_MAX, CoreConfig, DiskOperation, Durability, Input,
+    LEADER_DELAY_MAX, Now, Outputs, ReadMode, SCRUB_PASS_MIN, STUB_BYTES_MIN, WINDOW_BYTES_MIN,
 };
 use shards::engine::Core;
 use shards::ids::{Address, CoreIndex, Eviction, Millis, Nanos, NodeId, ShardId};
@@ -97,6 +97,7 @@ pub fn core_config(
         parked_bytes_max: 64 << 20,
         window_bytes_min: WINDOW_BYTES_MIN,
         arrears_bytes_min: ARREARS_BYTES_MIN,
+        calm_ticks_max: CALM_TICKS_MAX,
         leader_delay_max: LEADER_DELAY_MAX,
         seed: u64::from(here.node.0) | u64::from(here.core.0) << 16,
     }

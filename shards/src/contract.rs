@@ -54,6 +54,8 @@ pub enum ReadMode {
 pub const STUB_BYTES_MIN: usize = 16 << 10;
 /// The least window in a small cluster: as much as the longest value that travels whole.
 pub const WINDOW_BYTES_MIN: usize = 1 << 20;
+/// Default of [`CoreConfig::calm_ticks_max`]: half a second.
+pub const CALM_TICKS_MAX: u32 = 10;
 /// Default of [`CoreConfig::arrears_bytes_min`]: some tenths of a second of applying.
 pub const ARREARS_BYTES_MIN: usize = 64 << 20;
 /// Default of [`CoreConfig::leader_delay_max`]: 20 ms.
@@ -115,6 +117,9 @@ pub struct CoreConfig {
     /// Bytes of committed entries that may wait to be applied on this core, however small its
     /// stores are. Beyond them it asks its leaders to pause. Default [`ARREARS_BYTES_MIN`].
     pub arrears_bytes_min: usize,
+    /// Ticks in a row that a follower with nothing under way is not visited for. It changes what a
+    /// core costs, and nothing that it does. Default [`CALM_TICKS_MAX`].
+    pub calm_ticks_max: u32,
     /// A core that keeps requests waiting for longer gives its leaderships to far quicker ones;
     /// zero if it never does. Default [`LEADER_DELAY_MAX`].
     pub leader_delay_max: Nanos,

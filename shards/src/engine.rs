@@ -378,10 +378,7 @@ impl Core {
     }
 
     fn replica_mut(&mut self, shard: ShardId) -> Option<&mut Replica> {
-        match &mut self.homes.get_mut(usize::from(shard.0))?.as_mut()?.member {
-            Member::Replica(replica) => Some(replica),
-            Member::Outsider(_) => None,
-        }
+        self.homes.get_mut(usize::from(shard.0))?.as_mut()?.replica_mut()
     }
 
     /// Lets the replica of `shard` on this core do something that may answer or send.
@@ -391,8 +388,7 @@ impl Core {
         outputs: &mut Outputs,
         work: impl FnOnce(&mut Replica, &mut Courier<'_>) -> R,
     ) -> Option<R> {
-        let home = self.homes.get_mut(usize::from(shard.0))?.as_mut()?;
-        let Member::Replica(replica) = &mut home.member else { return None };
+        let replica = self.homes.get_mut(usize::from(shard.0))?.as_mut()?.replica_mut()?;
         let mut courier = Courier {
             outbox: &mut self.outbox,
             replies: &mut outputs.replies,
@@ -857,7 +853,7 @@ impl Core {
     fn end_turn_of(&mut self, now: Now, shard: ShardId, outputs: &mut Outputs) {
         let Some(Some(home)) = self.homes.get_mut(usize::from(shard.0)) else { return };
         home.is_dirty = false;
-        let Member::Replica(replica) = &mut home.member else { return };
+        let Some(replica) = home.replica_mut() else { return };
         replica.allow_snapshots(self.transfers.has_room());
         let mut courier = Courier {
             outbox: &mut self.outbox,
@@ -873,17 +869,20 @@ impl Core {
             delay: &mut self.delay,
         };
         let goes_on = replica.end_turn(now, &mut self.journal, &mut courier);
+        let (view, leads) = (replica.view(), replica.leads());
+        let wants_removal = replica.wants_removal();
+        let calm = replica.calm(self.config.calm_ticks_max);
+        let is_held = self.journal.is_busy() && replica.has_to_propose();
         home.is_dirty = self.work.end_part(shard);
-        if replica.wants_removal() && !home.is_removing {
+        home.calm = calm.filter(|_| home.astray_ticks == 0 && home.rebuilding_since.is_none());
+        if wants_removal && !home.is_removing {
             home.is_removing = true;
             self.work.queue_removal(shard);
         }
-        let is_held = self.journal.is_busy() && !home.is_held && replica.has_to_propose();
-        if is_held {
+        if is_held && !home.is_held {
             home.is_held = true;
             self.held.push(shard);
         }
-        let (view, leads) = (replica.view(), replica.leads());
         // What others said may be newer or older; this replica's own view is told in any case,
         // since the cores without a replica hear of most changes from here only.
         let is_untold = view != home.told;

@@ -16,8 +16,8 @@ use proto::notes::{Wait, Waiter};
 use proto::peer::Settings;
 use shards::collections::Kind;
 use shards::contract::{
-    ARREARS_BYTES_MIN, CoreConfig, Durability, ReadMode, SCRUB_PASS_MIN, STUB_BYTES_MIN,
-    WINDOW_BYTES_MIN,
+    ARREARS_BYTES_MIN, CALM_TICKS_MAX, CoreConfig, Durability, ReadMode, SCRUB_PASS_MIN,
+    STUB_BYTES_MIN, WINDOW_BYTES_MIN,
 };
 use shards::ids::{Address, CoreIndex, Millis, Nanos, NodeId};
 use shards::placement::Placement;
@@ -188,6 +188,7 @@ impl Plan {
             parked_bytes_max: 16 << 20,
             window_bytes_min: WINDOW_BYTES_MIN,
             arrears_bytes_min: ARREARS_BYTES_MIN,
+            calm_ticks_max: CALM_TICKS_MAX,
             leader_delay_max: Nanos(0),
             // A replica's identity is drawn from it, and must never be that of an earlier life.
             seed: crate::startup::random().expect("randomness"),

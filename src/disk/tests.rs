@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::FallocateFlags;
 use shards::contract::{
-    ARREARS_BYTES_MIN, CoreConfig, Durability, LEADER_DELAY_MAX, ReadMode, SCRUB_PASS_MIN,
-    STUB_BYTES_MIN, WINDOW_BYTES_MIN,
+    ARREARS_BYTES_MIN, CALM_TICKS_MAX, CoreConfig, Durability, LEADER_DELAY_MAX, ReadMode,
+    SCRUB_PASS_MIN, STUB_BYTES_MIN, WINDOW_BYTES_MIN,
 };
 use shards::ids::{CoreIndex, Millis, Nanos, NodeId};
 use shards::placement::Placement;
@@ -281,6 +281,7 @@ fn engine(cores: u16, shards: u16) -> CoreConfig {
         parked_bytes_max: 1 << 20,
         window_bytes_min: WINDOW_BYTES_MIN,
         arrears_bytes_min: ARREARS_BYTES_MIN,
+        calm_ticks_max: CALM_TICKS_MAX,
         leader_delay_max: LEADER_DELAY_MAX,
         seed: 1,
     }

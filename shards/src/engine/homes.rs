@@ -8,7 +8,7 @@ use super::formation::{Outsider, Verdict};
 use super::frames::Message;
 use super::journal::Waiting;
 use super::outbox::Outbox;
-use super::replica::Replica;
+use super::replica::{Calm, Replica};
 use super::{Core, SplitMix};
 use crate::contract::{CoreConfig, Event, Health, Lane, LeaderView, Now, Outputs};
 use crate::defect::{self, Defect};
@@ -30,6 +30,8 @@ pub(super) enum Member {
 pub(super) struct Home {
     pub(super) id: ReplicaId,
     pub(super) member: Member,
+    /// Set while ticks pass its replica by.
+    pub(super) calm: Option<Calm>,
     pub(super) is_dirty: bool,
     /// Whether its next entry waits for the end of the write that is under way.
     pub(super) is_held: bool,
@@ -57,6 +59,7 @@ impl Home {
         Home {
             id,
             member: Member::Outsider(Outsider::new(shard, id, nodes)),
+            calm: None,
             is_dirty: false,
             is_held: false,
             is_removing: false,
@@ -88,11 +91,29 @@ impl Home {
         }
     }
 
+    /// Takes a replica in, in place of whoever was here.
+    pub(super) fn house(&mut self, replica: Replica) {
+        (self.member, self.calm) = (Member::Replica(Box::new(replica)), None);
+    }
+
+    /// Its replica, which is told first of the ticks that have passed it by. Raft messages, ticks
+    /// and turns come to a replica in no other way.
+    #[inline]
+    pub(super) fn replica_mut(&mut self) -> Option<&mut Replica> {
+        let Member::Replica(replica) = &mut self.member else { return None };
+        if let Some(calm) = self.calm {
+            self.calm = None;
+            replica.end_calm(calm);
+        }
+        Some(replica)
+    }
+
     /// Bytes that its store holds.
     pub(super) fn store_bytes(&self) -> u64 {
-        match &self.member {
-            Member::Replica(replica) => replica.store().bytes(),
-            Member::Outsider(_) => 0,
+        match (&self.calm, &self.member) {
+            (Some(calm), _) => calm.store_bytes,
+            (None, Member::Replica(replica)) => replica.store().bytes(),
+            (None, Member::Outsider(_)) => 0,
         }
     }
 
@@ -226,7 +247,7 @@ impl Core {
                 Replica::join(&self.config, now, shard, home.id)
             }
         };
-        home.member = Member::Replica(Box::new(replica));
+        home.house(replica);
         home.unheard_ticks = 0;
         self.mark_dirty(shard);
     }

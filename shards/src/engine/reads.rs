@@ -295,6 +295,11 @@ impl Reads {
         self.pending.iter().any(|pending| pending.stage == Stage::Gathering)
     }
 
+    /// Whether no read waits, and no round is under way.
+    pub fn is_empty(&self) -> bool {
+        self.pending.is_empty() && self.due.is_empty() && !self.has_round()
+    }
+
     /// Whether a round is under way.
     pub fn has_round(&self) -> bool {
         self.round.is_some()

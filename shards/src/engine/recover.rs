@@ -112,7 +112,7 @@ impl Core {
         replica.set_clock(clock);
         replica.install_salvaged(&mut self.journal);
         home.id = id;
-        home.member = Member::Replica(Box::new(replica));
+        home.house(replica);
         self.mark_dirty(shard);
         outputs.events.push(Event::Recovered(shard, epoch));
         Ok(())

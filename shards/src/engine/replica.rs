@@ -24,6 +24,7 @@
 mod apply;
 mod arrears;
 mod backlog;
+mod calm;
 mod claims;
 mod comparison;
 mod following;
@@ -57,6 +58,7 @@ use raft::{Config, RawNode, ReadOnlyOption, StateRole};
 use self::arrears::ArrearsBook;
 pub use self::arrears::ArrearsLimit;
 use self::backlog::Backlog;
+pub use self::calm::Calm;
 use self::claims::Claims;
 use self::comparison::Comparison;
 use self::following::Asked;
@@ -212,6 +214,8 @@ pub struct Replica {
     long_messages: LongMessages,
     /// The last index of the log at each of the latest ticks, the oldest first.
     last_at_ticks: [Index; KEEPS_UP_TICKS],
+    /// Ticks that it was [calm] for since the last one that it was there for.
+    skipped_ticks: u32,
     quarantine: Quarantine,
     comparison: Comparison,
     /// Keys that somebody wants to hear of.
@@ -396,6 +400,7 @@ impl Replica {
             silent_ticks: vec![0; replication],
             long_messages: LongMessages::default(),
             last_at_ticks: [Index(0); KEEPS_UP_TICKS],
+            skipped_ticks: 0,
             quarantine: Quarantine::default(),
             comparison: Comparison::default(),
             watched: BTreeSet::new(),
@@ -556,6 +561,8 @@ impl Replica {
     }
 
     /// One Raft tick. `avoid` lists nodes that must not be handed the leadership.
+    ///
+    /// What a follower waits for here must keep it from being [calm].
     pub fn tick(&mut self, now: Now, avoid: &[NodeId], courier: &mut Courier<'_>) {
         if self.stopped.is_some() {
             return;
@@ -574,8 +581,8 @@ impl Replica {
             // Nobody else can lead, and nobody's lease rests on this replica.
             let _ = self.raw.campaign();
         }
-        self.lease.tick();
-        self.backlog.tick();
+        self.skipped_ticks = 0;
+        self.count_tick();
         self.claims.tick(now.monotonic, self.gathered.front());
         if defect::is(Defect::EvictionOnFollowersOwn) && !self.leads() {
             self.store.evict_to(self.store.bytes_max() / 10 * 9);
@@ -592,9 +599,6 @@ impl Replica {
         }
         self.last_at_ticks.rotate_left(1);
         self.last_at_ticks[KEEPS_UP_TICKS - 1] = self.log.last();
-        for ticks in &mut self.silent_ticks {
-            *ticks = ticks.saturating_add(1);
-        }
         self.tick_standings(courier);
         self.tick_comparison(now.monotonic, courier);
         self.tick_trips();

@@ -67,6 +67,11 @@ impl Core {
         self.homes.get(usize::from(shard.0))?.as_ref().map(|home| home.id)
     }
 
+    /// Whether ticks pass the replica of `shard` on this core by: for checkers.
+    pub fn is_calm(&self, shard: ShardId) -> bool {
+        matches!(self.homes.get(usize::from(shard.0)), Some(Some(home)) if home.calm.is_some())
+    }
+
     /// The image of a key, as far as this core's replica of `shard` has applied its log; `None`
     /// also if there is no replica, or it is damaged, or knows no leader: one that a recovery has
     /// left out may hold writes that the shard has lost.

@@ -1,4 +1,5 @@
-//! The tick of a core: the one occasion on which it visits all of its shards.
+//! The tick of a core: the one occasion on which it visits all of its shards, but for followers
+//! that are [calm](super::replica::Calm).
 //!
 //! Raft's timeouts are counted in ticks, and the deadlines of requests are looked at in them, so
 //! that nothing needs a timer of its own. A tick writes and applies nothing: it leaves each replica
@@ -6,8 +7,6 @@
 //!
 //! Invariant: a tick is due one full tick after the last one was *delivered*. After a pause the
 //! engine ticks once, never in a burst, so that a stalled process deposes nobody on waking up.
-
-use std::rc::Rc;
 
 use super::frames::Message;
 use super::homes::{Home, Member, send_formation};
@@ -52,12 +51,13 @@ impl Core {
         if self.journal.is_stalled() && !avoid.contains(&self.own.node) {
             avoid.push(self.own.node);
         }
-        let inhabited = Rc::clone(&self.inhabited);
-        let mut warming = Warming::new(self, inhabited.iter().copied()).with_stores();
-        let (mut spare, mut log_bytes) = (std::mem::take(&mut self.spare_log_bytes), 0);
+        let mut visited = std::mem::take(&mut self.shards_of_turn);
+        let mut log_bytes = self.pass_calm_by(&mut visited);
+        let mut warming = Warming::new(self, visited.iter().copied()).with_stores();
+        let mut spare = std::mem::take(&mut self.spare_log_bytes);
         let (arrears_limit, mut arrears_bytes) = (self.arrears_limit, 0);
         let late = self.admission.late_before(now.monotonic);
-        for &shard in inhabited.iter() {
+        for &shard in &visited {
             warming.advance(self);
             if self.replica_mut(shard).is_some_and(|replica| replica.owes(late)) {
                 self.admission.note_late(self.own.node, now.monotonic);
@@ -70,6 +70,8 @@ impl Core {
                 arrears_bytes += replica.tick_arrears(arrears_limit);
             }
         }
+        visited.clear();
+        self.shards_of_turn = visited;
         for ended in self.transfers.tick() {
             self.end_transfer(ended);
         }
@@ -89,6 +91,23 @@ impl Core {
         if self.ticks.is_multiple_of(ANNOUNCE_TICKS) {
             self.announce_all();
         }
+    }
+
+    /// Counts the tick for followers that can do without it, and adds the other shards to
+    /// `visited`. Returns what the logs of the former count for, in bytes.
+    fn pass_calm_by(&mut self, visited: &mut Vec<ShardId>) -> usize {
+        // On a swamped core every follower has to say that it is late.
+        let may_skip = !self.arrears_limit.is_exceeded();
+        let mut log_bytes = 0;
+        for &shard in self.inhabited.iter() {
+            let home = self.homes[usize::from(shard.0)].as_mut();
+            let calm = home.and_then(|home| home.calm.as_mut()).filter(|_| may_skip);
+            match calm.and_then(|calm| calm.skip_tick().then_some(calm.log_bytes)) {
+                Some(bytes) => log_bytes += bytes,
+                None => visited.push(shard),
+            }
+        }
+        log_bytes
     }
 
     /// Decides by which limit the replicas judge their arrears in the next tick.

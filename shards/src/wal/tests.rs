@@ -9,8 +9,8 @@ use raft::eraftpb::{ConfState, Entry, HardState};
 
 use super::*;
 use crate::contract::{
-    ARREARS_BYTES_MIN, CoreConfig, DiskOperation, Durability, LEADER_DELAY_MAX, ReadMode,
-    SCRUB_PASS_MIN, STUB_BYTES_MIN, WINDOW_BYTES_MIN,
+    ARREARS_BYTES_MIN, CALM_TICKS_MAX, CoreConfig, DiskOperation, Durability, LEADER_DELAY_MAX,
+    ReadMode, SCRUB_PASS_MIN, STUB_BYTES_MIN, WINDOW_BYTES_MIN,
 };
 use crate::entry::EntryBuilder;
 use crate::ids::{Formation, Index, Millis, Nanos, ReplicaId, ShardId, Term};
@@ -46,6 +46,7 @@ pub(crate) fn config() -> CoreConfig {
         parked_bytes_max: 1 << 20,
         window_bytes_min: WINDOW_BYTES_MIN,
         arrears_bytes_min: ARREARS_BYTES_MIN,
+        calm_ticks_max: CALM_TICKS_MAX,
         leader_delay_max: LEADER_DELAY_MAX,
         seed: 1,
     }

@@ -10,6 +10,7 @@ mod arrears;
 mod backlog;
 mod boot;
 mod busy;
+mod calm;
 mod catching_up;
 mod checkers;
 mod claims;

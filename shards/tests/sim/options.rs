@@ -4,7 +4,9 @@
 //! the bugs of their combinations, and faults that always occur together hide those that need
 //! quiet.
 
-use shards::contract::{ARREARS_BYTES_MIN, Durability, LEADER_DELAY_MAX, ReadMode, SCRUB_PASS_MIN};
+use shards::contract::{
+    ARREARS_BYTES_MIN, CALM_TICKS_MAX, Durability, LEADER_DELAY_MAX, ReadMode, SCRUB_PASS_MIN,
+};
 use shards::ids::{Eviction, Millis};
 
 use crate::random::Random;
@@ -147,6 +149,8 @@ pub struct Options {
     pub window_bytes_min: usize,
     /// Bytes that a core may always have to apply.
     pub arrears_bytes_min: usize,
+    /// Ticks in a row that may pass a calm follower by.
+    pub calm_ticks_max: u32,
     /// For how long a core may keep requests waiting and go on leading.
     pub leader_delay_max: u64,
     /// How long faults go on.
@@ -255,6 +259,7 @@ impl Options {
             value_bytes_max: 1 << 16,
             window_bytes_min: *Random::stream(seed, "windows").pick(&[1, 32 << 10, 1 << 20]),
             arrears_bytes_min: ARREARS_BYTES_MIN,
+            calm_ticks_max: CALM_TICKS_MAX,
             leader_delay_max: LEADER_DELAY_MAX.0,
             faults_last,
             delay_min: *random.pick(&[20, 100, 100, 500]) * MICRO,

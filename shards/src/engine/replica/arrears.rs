@@ -60,6 +60,11 @@ pub(super) struct ArrearsBook {
 }
 
 impl ArrearsBook {
+    /// Whether it has none, and this was the commit index at all the ticks that it remembers.
+    pub fn is_level(&self, committed: Index) -> bool {
+        self.own == Arrears::None && self.committed_at_ticks[0] == committed
+    }
+
     /// For a replica whose log ends here when it starts.
     pub fn new(recovered: Index) -> Self {
         let committed_at_ticks = [Index(0); KEEPS_UP_TICKS];

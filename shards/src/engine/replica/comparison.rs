@@ -43,11 +43,21 @@ pub(super) struct Comparison {
     told: Option<(Index, u64)>,
 }
 
+impl Comparison {
+    pub fn count_tick(&mut self) {
+        self.ticks = self.ticks.saturating_add(1);
+    }
+
+    /// Whether this replica has asked for digests, and not yet judged them.
+    pub fn is_under_way(&self) -> bool {
+        self.round.is_some()
+    }
+}
+
 impl Replica {
-    /// Counts a tick: the leader ends a comparison, and begins the next.
+    /// Once per tick: the leader ends a comparison, and begins the next.
     pub(super) fn tick_comparison(&mut self, now: Nanos, courier: &mut Courier<'_>) {
         let term = Term(self.raw.raft.term);
-        self.comparison.ticks = self.comparison.ticks.saturating_add(1);
         if !self.leads() || self.applied.1 != term {
             self.comparison.round = None;
             return;

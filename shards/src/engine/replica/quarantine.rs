@@ -68,6 +68,13 @@ pub(super) struct Quarantine {
     asked: Vec<Asked>,
 }
 
+impl Quarantine {
+    /// Whether another member waits to be told what has become of it.
+    pub fn is_asked(&self) -> bool {
+        !self.asked.is_empty()
+    }
+}
+
 impl Replica {
     /// Takes it out of service. Says whether that is news.
     pub fn quarantine(&mut self, now: Nanos, finding: Finding, courier: &mut Courier<'_>) -> bool {

@@ -165,12 +165,10 @@ impl Replica {
 
     /// Cuts away what nobody lacks, and what is too much to be kept for those who do.
     pub(super) fn compact(&mut self) {
-        let is_alone = self.raw.raft.prs().iter().len() <= 1;
-        let rest_bytes = if is_alone { REST_BYTES_ALONE } else { REST_BYTES };
-        let before_bytes = self.log.bytes();
-        if before_bytes <= 2 * rest_bytes {
+        if self.is_compact() {
             return;
         }
+        let (rest_bytes, before_bytes) = (self.rest_bytes(), self.log.bytes());
         let held = match self.leads() {
             true => self.held_by_members(),
             false => {
@@ -194,6 +192,16 @@ impl Replica {
             false => self.pacing.lift(),
         }
         self.pacing.rationed_bytes = self.rationed_bytes();
+    }
+
+    /// Whether the log is too short to be cut.
+    pub(super) fn is_compact(&self) -> bool {
+        self.log.bytes() <= 2 * self.rest_bytes()
+    }
+
+    fn rest_bytes(&self) -> usize {
+        let is_alone = self.raw.raft.prs().iter().len() <= 1;
+        if is_alone { REST_BYTES_ALONE } else { REST_BYTES }
     }
 }
 

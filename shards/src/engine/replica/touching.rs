@@ -37,7 +37,6 @@ impl Replica {
 
     /// Counts a tick.
     pub(super) fn tick_touches(&mut self, courier: &mut Courier<'_>) {
-        self.touch_allowance = TOUCHES_PER_TICK;
         let waiting = self.store.touches_waiting();
         if waiting == 0 {
             self.touch_ticks = 0;
