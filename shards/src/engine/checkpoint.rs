@@ -9,6 +9,7 @@
 use raft::eraftpb::HardState;
 
 use super::Core;
+use super::checkpoint_plan::Pace;
 use super::homes::{Home, Member};
 use super::journal::CheckpointUnderWay;
 use super::replica::SnapshotUse;
@@ -20,6 +21,9 @@ use crate::wal::{ReplicaRecord, Stage};
 const SHARE_BYTES_MIN: usize = 128 << 10;
 /// The same while a replica waits for one: a disk that syncs slowly is used as fully as by entries.
 const AWAITED_SHARE_BYTES_MIN: usize = 1 << 20;
+/// And at most. A frame that asks for more has all that a follower has not applied, at the head of
+/// a checkpoint: the core would stand still for several times as long as it takes to copy that.
+const SHARE_BYTES_MAX: usize = 32 << 20;
 
 impl Core {
     /// Once per tick: begins a checkpoint if the log has outgrown what the stores hold.
@@ -61,8 +65,8 @@ impl Core {
                 self.journal.checkpoints.push_back(begun);
             }
             (Member::Replica(replica), None) if replica.formation().is_some() => {
-                // Its snapshot is on its way to another replica, or its log is all that is sound of
-                // it. Those behind it wait as well: they could release no segment before it does.
+                // It can have none now. Those behind it wait as well: they could release no segment
+                // before it does.
                 return None;
             }
             _ => writer.restate(shard, &record_of(home)),
@@ -82,8 +86,8 @@ impl Core {
         loop {
             self.begin_checkpoints(events);
             let Some(&under_way) = self.journal.checkpoints.front() else { return };
-            let share_bytes = self.journal.pace().factor() as usize * beside_bytes;
-            let full_bytes = bytes_max.min(beside_bytes + share_bytes.max(share_bytes_min));
+            let share_bytes = share_bytes(beside_bytes, self.journal.pace()).max(share_bytes_min);
+            let full_bytes = bytes_max.min(beside_bytes + share_bytes);
             let Some(writer) = self.journal.writer() else { return };
             writer.want();
             let left_bytes = full_bytes.saturating_sub(writer.next_frame_bytes());
@@ -120,6 +124,11 @@ impl Core {
     }
 }
 
+/// Bytes of checkpoints that go with so many others.
+fn share_bytes(beside_bytes: usize, pace: Pace) -> usize {
+    (pace.factor() as usize * beside_bytes).min(SHARE_BYTES_MAX)
+}
+
 /// What the log must know of a replica that has no state yet. An outsider that has promised nothing
 /// has a record only to end those of its former life, which would keep their segments for ever.
 fn record_of(home: &Home) -> ReplicaRecord {
@@ -134,7 +143,7 @@ fn record_of(home: &Home) -> ReplicaRecord {
 mod tests {
     use super::*;
     use crate::command::{Command, Expiry, Operation, SetCondition};
-    use crate::contract::{CoreConfig, DiskOperation, Input, Now, Outputs};
+    use crate::contract::{CoreConfig, DiskOperation, Finding, Input, Now, Outputs};
     use crate::ids::{NodeId, ReplicaId, ShardId};
     use crate::placement::Placement;
     use crate::reply::{Status, Token};
@@ -227,6 +236,14 @@ mod tests {
             }
         }
 
+        /// Has a replica write its store anew, as if it had been sent it, unless it is at it.
+        fn install(&mut self, shard: u16) {
+            let home = self.core.homes[usize::from(shard)].as_mut().expect("a home");
+            if let Some(replica) = home.replica_mut().filter(|replica| !replica.is_installing()) {
+                replica.install(&mut self.core.journal);
+            }
+        }
+
         fn log_bytes(&mut self) -> u64 {
             self.core.journal.writer().expect("a log").live_bytes()
         }
@@ -248,6 +265,38 @@ mod tests {
             }
             assert!(longest > 2 * alone.core.store_bytes(), "nothing had to be made shorter");
         }
+    }
+
+    #[test]
+    fn snapshots_that_follow_each_other_keep_no_other_shard_from_its_checkpoint() {
+        let mut alone = Alone::new(16);
+        alone.write_until(KEYS, FEW);
+        for _ in 0..300 {
+            (0..3).for_each(|shard| alone.install(shard));
+            alone.write(0);
+            assert!(alone.log_bytes() <= 4 * ALL_BYTES, "{} bytes", alone.log_bytes());
+        }
+        assert!(alone.writes.iter().sum::<usize>() as u64 > 10 * ALL_BYTES, "too few snapshots");
+    }
+
+    /// So it is behind a recovery from a damaged replica.
+    #[test]
+    fn a_log_that_has_nothing_sound_of_a_shard_is_kept_short_like_any_other() {
+        let mut alone = Alone::new(8);
+        alone.write_until(KEYS, FEW);
+        alone.core.with_replica(ShardId(0), &mut Outputs::default(), |replica, courier| {
+            replica.quarantine(alone.now.monotonic, Finding::Damage, courier)
+        });
+        alone.install(0);
+        (0..10).for_each(|_| _ = alone.write(0));
+        alone.write_until(8 * KEYS, FEW);
+        assert!(alone.log_bytes() <= 4 * ALL_BYTES, "{} bytes", alone.log_bytes());
+    }
+
+    #[test]
+    fn a_very_long_frame_takes_no_more_of_a_checkpoint_along_than_a_long_one() {
+        let shares = [1, 1_000].map(|long| share_bytes(long << 20, Pace::Hurried));
+        assert_eq!(shares, [3 << 20, SHARE_BYTES_MAX]);
     }
 
     #[test]

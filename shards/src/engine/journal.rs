@@ -219,6 +219,7 @@ impl Journal {
     ///
     /// A checkpoint begins behind everything that waits to be written. So it does not wait for the
     /// end of those before it if they will have ended by then: that would go without one.
+    /// Installations count as what waits. They come unasked, and might follow each other for ever.
     pub fn next_checkpoint(
         &mut self,
         stores: impl Iterator<Item = (ShardId, u64)>,
@@ -239,11 +240,18 @@ impl Journal {
         {
             self.due.pop_front();
         }
-        let begun_bytes: u64 = self.checkpoints.iter().map(|begun| begun.store_bytes).sum();
-        let unwritten_bytes = writer.unwritten_bytes() as u64;
+        let begun_bytes = self.begun_bytes(SnapshotUse::Checkpoint);
+        let unwritten_bytes =
+            writer.unwritten_bytes() as u64 + self.begun_bytes(SnapshotUse::Installation);
         let next = self.due.front()?;
         (begun_bytes <= self.pace().factor() * unwritten_bytes)
             .then(|| (next.holder.shard, next.pace(begun_bytes + unwritten_bytes)))
+    }
+
+    /// What the stores held whose checkpoints have begun for this purpose.
+    fn begun_bytes(&self, purpose: SnapshotUse) -> u64 {
+        let begun = self.checkpoints.iter().filter(|begun| begun.purpose == purpose);
+        begun.map(|begun| begun.store_bytes).sum()
     }
 
     /// Whether the disk has no more room than checkpoints may need.

@@ -469,7 +469,8 @@ impl Writer {
 
 /// Fills in the header, and zeros up to the next block.
 fn seal(bytes: &mut Vec<u8>, watermark: u32, segment: u64, batch: BatchNumber) {
-    let length = bytes.len() as u32;
+    // Written with another length, it would take the whole log with it at the next start.
+    let Ok(length) = u32::try_from(bytes.len()) else { panic!("a frame of {} bytes", bytes.len()) };
     bytes[0..4].copy_from_slice(&FRAME_MAGIC.to_le_bytes());
     bytes[4..8].copy_from_slice(&length.to_le_bytes());
     bytes[12..16].copy_from_slice(&watermark.to_le_bytes());

@@ -16,6 +16,9 @@ use crate::wal::CheckpointHead;
 const MEMBERS_MAX: u64 = 16;
 /// Bytes of the longest opening.
 const OPENING_BYTES_MAX: usize = 16 + 8 * MEMBERS_MAX as usize;
+/// Bytes of entries that a checkpoint carries at most. They go into one frame of the log, whose
+/// length has 32 bits.
+const CARRIED_BYTES_MAX: usize = 2 << 30;
 
 /// What a store is read for. Who has begun a snapshot that was given up since may come for more of
 /// it, and must not get pieces of the next.
@@ -57,11 +60,13 @@ impl Replica {
     }
 
     /// Begins a snapshot at the applied index for the log; returns what goes with it. `None` while
-    /// there is another snapshot under way; or if the store is damaged and no other replica is
-    /// sound, because then the log, from which it can be built anew, is all there is.
+    /// there is another snapshot under way, or too much is not applied; or if a log from which a
+    /// damaged store can be built anew is all that is sound of the shard.
     pub fn begin_checkpoint(&mut self) -> Option<CheckpointHead> {
         let is_damaged = self.is_quarantined();
-        let head = self.checkpoint_head().filter(|_| !is_damaged || self.withholds())?;
+        let keeps_log = is_damaged && !self.withholds() && !self.quarantine.has_damaged_log;
+        let fits = self.log.bytes_between(self.applied.0, self.log.last()) <= CARRIED_BYTES_MAX;
+        let head = self.checkpoint_head().filter(|_| fits && !keeps_log)?;
         self.begin_snapshot(SnapshotUse::Checkpoint)
             .then_some(CheckpointHead { is_damaged, ..head })
     }
@@ -88,6 +93,9 @@ impl Replica {
         let progress = self.store.snapshot_chunk(out, bytes_max);
         if progress != SnapshotProgress::More {
             self.snapshot_use = None;
+        }
+        if progress == SnapshotProgress::Done && purpose != SnapshotUse::Transfer {
+            self.quarantine.has_damaged_log = self.has_damaged_store();
         }
         progress
     }

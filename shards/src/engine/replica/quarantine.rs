@@ -64,6 +64,8 @@ pub(super) struct Quarantine {
     found: Option<(Finding, Nanos)>,
     /// Whether [`Finding::Damage`] is among all that was found: another finding mends no store.
     has_damaged_store: bool,
+    /// Whether a restart would find it damaged, too.
+    pub has_damaged_log: bool,
     /// At most one question per node of the shard.
     asked: Vec<Asked>,
 }
@@ -98,6 +100,7 @@ impl Replica {
     pub(super) fn resume_quarantine(&mut self, now: Nanos, is_damaged: bool) {
         self.quarantine.found = is_damaged.then_some((Finding::Damage, now));
         self.quarantine.has_damaged_store = is_damaged;
+        self.quarantine.has_damaged_log = is_damaged;
     }
 
     /// What a heartbeat shows to be missing here. Its sender counts on all of this replica's log up
@@ -157,6 +160,7 @@ impl Replica {
     /// A snapshot has replaced the store.
     pub(super) fn end_quarantine(&mut self, now: Nanos, courier: &mut Courier<'_>) {
         self.quarantine.has_damaged_store = false;
+        self.quarantine.has_damaged_log = false;
         if let Some((_, found_at)) = self.quarantine.found.take() {
             courier.care.rebuilt += 1;
             courier.event(Event::Rebuilt(self.shard, Nanos(now.0.saturating_sub(found_at.0))));

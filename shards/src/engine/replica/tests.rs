@@ -6,7 +6,7 @@ use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message, Messa
 
 use super::{GATHERED_BYTES_MAX, Replica, SnapshotUse};
 use crate::command::{Command, Expiry, Operation, SetCondition};
-use crate::contract::{CoreConfig, Durability, Now};
+use crate::contract::{CoreConfig, Durability, Finding, Now};
 use crate::engine::journal::{Journal, Waiting};
 use crate::engine::outbox::Outbox;
 use crate::engine::transfers::{Arrived, Transfers};
@@ -98,6 +98,29 @@ fn the_only_voter_takes_office_again_when_what_it_has_proposed_is_durable() {
         replica.tick(now(), &[], courier);
         assert!(replica.leads());
     });
+}
+
+#[test]
+fn a_damaged_replica_by_itself_keeps_its_log_only_if_that_is_sound() {
+    let formation = Formation { epoch: 1, members: vec![id(1)] };
+    let mut replica = Replica::found(&config(), now(), ShardId(0), id(1), formation);
+    with_courier(|courier| _ = replica.quarantine(Nanos(1), Finding::Damage, courier));
+    assert!(replica.begin_checkpoint().is_none());
+    replica.resume_quarantine(Nanos(2), true);
+    assert!(replica.begin_checkpoint().is_some_and(|head| head.is_damaged));
+}
+
+#[test]
+fn no_checkpoint_begins_while_more_is_not_applied_than_a_frame_of_the_log_holds() {
+    let mut replica = member();
+    for index in 2..=5 {
+        let has_begun = replica.begin_checkpoint().is_some();
+        assert_eq!(has_begun, index < 5, "in front of entry {index}");
+        replica.abandon_snapshot(SnapshotUse::Checkpoint);
+        // Nobody looks at these pages, so that they take no memory.
+        let data = vec![0; 900 << 20];
+        replica.log.append(&mut [Entry { index, term: 1, data, ..Entry::default() }]);
+    }
 }
 
 #[test]
