@@ -23,7 +23,7 @@ const SHARE_BYTES_MIN: usize = 128 << 10;
 const AWAITED_SHARE_BYTES_MIN: usize = 1 << 20;
 /// And at most. A frame that asks for more has all that a follower has not applied, at the head of
 /// a checkpoint: the core would stand still for several times as long as it takes to copy that.
-const SHARE_BYTES_MAX: usize = 32 << 20;
+const SHARE_BYTES_MAX: usize = 64 << 20;
 
 impl Core {
     /// Once per tick: begins a checkpoint if the log has outgrown what the stores hold.
@@ -269,12 +269,12 @@ mod tests {
 
     #[test]
     fn snapshots_that_follow_each_other_keep_no_other_shard_from_its_checkpoint() {
-        let mut alone = Alone::new(16);
+        let mut alone = Alone::new(8);
         alone.write_until(KEYS, FEW);
         for _ in 0..300 {
-            (0..3).for_each(|shard| alone.install(shard));
+            (0..5).for_each(|shard| alone.install(shard));
             alone.write(0);
-            assert!(alone.log_bytes() <= 4 * ALL_BYTES, "{} bytes", alone.log_bytes());
+            assert!(alone.log_bytes() <= 5 * ALL_BYTES, "{} bytes", alone.log_bytes());
         }
         assert!(alone.writes.iter().sum::<usize>() as u64 > 10 * ALL_BYTES, "too few snapshots");
     }
@@ -295,8 +295,8 @@ mod tests {
 
     #[test]
     fn a_very_long_frame_takes_no_more_of_a_checkpoint_along_than_a_long_one() {
-        let shares = [1, 1_000].map(|long| share_bytes(long << 20, Pace::Hurried));
-        assert_eq!(shares, [3 << 20, SHARE_BYTES_MAX]);
+        let shares = [17, 1_000].map(|long| share_bytes(long << 20, Pace::Hurried));
+        assert_eq!(shares, [51 << 20, SHARE_BYTES_MAX]);
     }
 
     #[test]

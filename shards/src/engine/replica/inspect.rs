@@ -94,8 +94,13 @@ impl Replica {
         if progress != SnapshotProgress::More {
             self.snapshot_use = None;
         }
-        if progress == SnapshotProgress::Done && purpose != SnapshotUse::Transfer {
-            self.quarantine.has_damaged_log = self.has_damaged_store();
+        if progress == SnapshotProgress::Done {
+            // So its head says: it would have been given up if that had changed.
+            self.quarantine.has_damaged_log = match purpose {
+                SnapshotUse::Transfer => self.quarantine.has_damaged_log,
+                SnapshotUse::Checkpoint => self.is_quarantined(),
+                SnapshotUse::Installation => self.has_damaged_store(),
+            };
         }
         progress
     }
