@@ -66,6 +66,7 @@ impl Replica {
             && self.proposed.is_empty()
             && self.doubtful.is_empty()
             && self.reads.is_empty()
+            && self.claims.is_idle()
             && self.trips.is_empty()
             && self.long_messages.is_empty()
             && !self.comparison.is_under_way()

@@ -46,6 +46,11 @@ pub(super) struct Claims {
 }
 
 impl Claims {
+    /// Whether nobody claims, and a claim would be heeded.
+    pub fn is_idle(&self) -> bool {
+        self.claimants.is_empty() && self.rests_until.is_none()
+    }
+
     /// None, where requests have so much time.
     pub fn new(request_deadline: Nanos) -> Self {
         let (claimants, unclaimed_at) = (Vec::new(), Nanos(0));
