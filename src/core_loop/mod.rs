@@ -175,6 +175,8 @@ pub struct Shared {
     gate: Gate,
     /// When the engine wants its next turn, in nanoseconds of the monotonic clock.
     deadline: Cell<u64>,
+    /// Whether that is for work which it has left over, and so within microseconds.
+    has_work_left: Cell<bool>,
     /// Raised when a sibling may have sent something.
     siblings_rang: Signal,
     stop_asked: Signal,
@@ -309,6 +311,7 @@ fn assemble(start: CoreStart) -> io::Result<Assembled> {
         handshakes: Handshakes::default(),
         gate: Gate::default(),
         deadline: Cell::new(u64::MAX),
+        has_work_left: Cell::new(false),
         siblings_rang: Signal::default(),
         stop_asked: Signal::default(),
         stopping: Cell::new(false),
@@ -408,6 +411,7 @@ impl Shared {
             state.turn(follow_ups);
             self.gate.note_reads(state.engine.reads_asked());
             self.deadline.set(state.next_turn().0);
+            self.has_work_left.set(state.has_work_left());
         }
         if std::mem::take(&mut follow_ups.log_asked) {
             self.log_asked.raise();

@@ -8,7 +8,8 @@
 //!
 //! Before a core that has worked looks for more, it lets others have the CPU
 //! ([`yielding`](crate::net::yielding)). One that has a CPU to itself can be told to go on looking
-//! for a while before it sleeps ([`busy_poll`](crate::net::busy_poll)).
+//! for a while before it sleeps ([`busy_poll`](crate::net::busy_poll)). Any core does so until its
+//! next turn if the last has left work over: no sleep is shorter than a millisecond.
 //!
 //! A write of the log begins when nothing more has come then, or when something has too often
 //! ([`LOOKS_BEFORE_WRITE_MAX`]). What others are about to send would otherwise wait for the end of
@@ -78,8 +79,8 @@ impl Rest {
                 return;
             }
             // Behind a closed gate there is nothing to look for.
-            let is_polling =
-                shared.gate.is_open() && busy_poll.stays_awake(has_worked, Instant::now);
+            let is_polling = shared.gate.is_open()
+                && (busy_poll.stays_awake(has_worked, Instant::now) || shared.has_work_left.get());
             // What was received waits for its turn first.
             if (has_worked || !is_quiet || is_polling) && !shared.turn.is_raised() {
                 yielding.yield_cpu();

@@ -128,6 +128,11 @@ impl State {
         }
     }
 
+    /// Whether the engine has left work over in the last turn.
+    pub fn has_work_left(&self) -> bool {
+        (1..=self.now.monotonic.0).contains(&self.outputs.next_deadline.0)
+    }
+
     /// When the next turn is due without input.
     pub fn next_turn(&self) -> Nanos {
         let now = self.now.monotonic.0;

@@ -153,3 +153,34 @@ fn a_node_without_a_replica_copies_a_collection_for_a_script_or_says_that_it_is_
     }
     assert_eq!(refusals, 1);
 }
+
+/// How often the first core of a node has gone to sleep.
+fn sleeps(cluster: &Cluster, node: u16) -> usize {
+    let tasks = std::fs::read_dir(format!("/proc/{}/task", cluster.process_id(node)));
+    let status = tasks
+        .expect("it runs")
+        .filter_map(|task| std::fs::read_to_string(task.ok()?.path().join("status")).ok())
+        .find(|status| status.starts_with("Name:\tcore0\n"))
+        .expect("it has a core");
+    let count = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
+    count.and_then(|count| count.trim().parse().ok()).expect("the kernel counts")
+}
+
+#[test]
+fn a_core_does_not_sleep_between_the_turns_that_a_pipeline_takes() {
+    // Eight of these searches are all that a turn applies.
+    const TURNS: usize = 100;
+    let shape = Shape { nodes: 1, ..Shape::default() };
+    let cluster = Cluster::start(shape);
+    cluster.wait_until_ready();
+    let mut client = cluster.resp(1, 7400);
+    fill(&mut client, "long");
+    client.command("LTRIM long 0 2999");
+    let pipeline = Resp::encode(&[b"LREM", b"long", b"1", b"none"]).repeat(8 * TURNS);
+    cluster.wait("it sleeps less often than it takes turns", START_DEADLINE, || {
+        let before = sleeps(&cluster, 1);
+        client.send(&pipeline).expect("sent");
+        (0..8 * TURNS).for_each(|_| drop(client.receive().expect("an answer")));
+        sleeps(&cluster, 1) - before < TURNS / 4
+    });
+}

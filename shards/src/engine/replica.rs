@@ -708,7 +708,8 @@ impl Replica {
             self.note_office(courier);
             if !has_more || !self.has_to_go_on() {
                 // What could not be proposed in this pass waits for whatever has kept it back.
-                let is_news = was_paced || !wanted_stamp && self.reads.wants_stamp();
+                let is_released = was_paced && !self.is_paced();
+                let is_news = is_released || !wanted_stamp && self.reads.wants_stamp();
                 return has_reads_left || self.has_to_apply() || is_news && self.has_to_propose();
             }
         }

@@ -27,6 +27,8 @@ use crate::workload::Workload;
 const WALL_START_MS: u64 = 1_800_000_000_000;
 /// Time a turn takes: two turns of a core are at least so far apart.
 const TURN_NS: u64 = 10 * MICRO;
+/// No core of a simulation has work for so many turns. One that asks for more never sleeps.
+const HURRIED_TURNS_MAX: u32 = 200;
 /// A frame of so many bytes is sent before its turn ends, and another may follow it.
 const LARGE_FRAME_BYTES: usize = 64 << 10;
 /// Frames of so many bytes or more are handed over with their memory.
@@ -94,6 +96,8 @@ pub struct Seat {
     outputs: Outputs,
     inbox: VecDeque<Mail>,
     turn_at: u64,
+    /// Turns in a row that it has asked for at once, without having heard anything.
+    hurried_turns: u32,
     /// It does nothing before this time.
     pub frozen_until: u64,
     /// How long it has been kept from doing anything, in all.
@@ -400,7 +404,8 @@ impl World {
             self.schedule_turn(at, until);
             return;
         }
-        let Seat { core, outputs, inbox, last_order, .. } = seat;
+        let Seat { core, outputs, inbox, last_order, hurried_turns, .. } = seat;
+        *hurried_turns = if inbox.is_empty() { *hurried_turns } else { 0 };
         let mut is_told = false;
         while let Some(mut mail) = inbox.pop_front() {
             is_told |= matches!(mail, Mail::Disk(_, Err(_)));
@@ -426,7 +431,13 @@ impl World {
             core.step(clocks, Input::Admin(order), outputs);
         }
         core.step(clocks, Input::EndOfTurn, outputs);
+        let is_hurried = outputs.next_deadline <= clocks.monotonic;
+        *hurried_turns = if is_hurried { *hurried_turns + 1 } else { 0 };
+        let is_spinning = *hurried_turns == HURRIED_TURNS_MAX;
         let mut outputs = std::mem::take(outputs);
+        if is_spinning {
+            self.checkers.violation(format!("{at} asks for turn after turn"));
+        }
         // Some writes wait for another turn, as on a driver that expects more to come.
         let is_awaited = outputs.log_is_due && self.timing.below(2) == 0;
         if !is_awaited && let Some(seat) = self.seat_mut(at) {
@@ -722,6 +733,7 @@ impl World {
                 outputs: Outputs::default(),
                 inbox: VecDeque::new(),
                 turn_at: u64::MAX,
+                hurried_turns: 0,
                 frozen_until: 0,
                 frozen_ns: 0,
                 disk_stalled_until: 0,

@@ -15,9 +15,9 @@ impl Replica {
         Term(self.raw.raft.term)
     }
 
-    /// Whether nothing of what raft-rs has decided waits to be worked off.
+    /// Whether nothing of what raft-rs has decided waits to be worked off, or ever will be.
     pub fn is_settled(&self) -> bool {
-        !self.has_ready() && !self.has_to_apply()
+        self.stopped.is_some() || !self.has_ready() && !self.has_to_apply()
     }
 
     /// Whether a member of the group, with or without a vote, lives on `node`.

@@ -124,6 +124,25 @@ fn no_checkpoint_begins_while_more_is_not_applied_than_a_frame_of_the_log_holds(
 }
 
 #[test]
+fn a_recovery_does_not_wait_for_a_replica_that_has_stopped() {
+    let mut replica = leader();
+    assert!(!replica.is_settled());
+    replica.stopped = Some("an entry cannot be read".into());
+    assert!(replica.is_settled());
+}
+
+#[test]
+fn a_paced_leader_that_cannot_propose_a_stamp_asks_for_no_turn() {
+    let (mut replica, mut journal) = (leader(), journal_in_memory());
+    with_courier(|courier| {
+        replica.end_turn(now(), &mut journal, courier);
+        (replica.pacing.rationed_bytes, replica.stamp_wanted) = (0, true);
+        assert!(!replica.end_turn(now(), &mut journal, courier));
+        assert!(replica.is_paced() && replica.has_to_propose());
+    });
+}
+
+#[test]
 fn a_log_that_is_nearly_used_up_takes_reads_and_no_writes() {
     let formation = Formation { epoch: 1, members: vec![id(1)] };
     let mut replica = Replica::found(&config(), now(), ShardId(0), id(1), formation);
