@@ -200,6 +200,7 @@ impl Replica {
 
     /// Asks raft-rs to hand the leadership to `id`. From here on another may lead in the next term
     /// at any moment, elected by votes that no lease holds back.
+    #[expect(clippy::disallowed_methods, reason = "this is the one place")]
     pub(super) fn hand_over(&mut self, id: u64) {
         if !defect::is(Defect::LeaseAfterTimeoutNow) {
             self.lease.forgo(Term(self.raw.raft.term));

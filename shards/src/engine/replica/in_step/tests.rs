@@ -80,7 +80,7 @@ impl Member {
             }
             85..92 => replica.tick(now(), &[], courier),
             92 => replica.report_unreachable(NodeId(2)),
-            93 if replica.leads() => replica.raw.transfer_leader(id(3).0),
+            93 if replica.leads() => replica.hand_over(id(3).0),
             94 if replica.leads() => {
                 _ = replica.raw.propose_conf_change(Vec::new(), ConfChange::default());
             }
