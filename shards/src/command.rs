@@ -426,6 +426,12 @@ pub fn is_encoded_read(encoded: &[u8]) -> bool {
     matches!(encoded.first(), Some(GET..=READ_TRANSACTION))
 }
 
+/// Whether `encoded`, which is an encoded read, may be answered with many elements.
+#[inline]
+pub(crate) fn is_encoded_question(encoded: &[u8]) -> bool {
+    matches!(encoded.first(), Some(&(ASK | READ_TRANSACTION)))
+}
+
 /// Whether `encoded`, which is an encoded command, stages a part of a value or publishes its parts.
 pub fn is_encoded_part(encoded: &[u8]) -> bool {
     matches!(encoded.first(), Some(&(STAGE | PUBLISH)))
@@ -442,14 +448,27 @@ pub(crate) fn has_encoded_commands(encoded: &[u8]) -> bool {
     matches!(encoded.first(), Some(&(TRANSACTION | READ_TRANSACTION)))
 }
 
-/// Whether `encoded`, which is an encoded command, changes a list where it first has to look for an
-/// element, or gives a key the value of another, which may be long.
+/// What it counts for, in elements of a collection, to look for one in a list, or to give a key the
+/// value of another, which may be long. Either may take a millisecond or more.
+pub(crate) const SEARCH_LABOR: usize = 256;
+
+/// How much work `encoded`, which is an encoded write, may be beyond what its length tells, in
+/// elements that are put into a long collection: each may be in a segment of its own.
 #[inline]
-pub fn is_encoded_costly(encoded: &[u8]) -> bool {
-    encoded.first() == Some(&TAKE_OVER)
-        || encoded.first() == Some(&CHANGE)
-            && matches!(Command::decode(encoded), Ok((Command { operation, .. }, _))
-            if matches!(operation, Operation::Change { call } if Call::passes_by_all(call)))
+pub(crate) fn encoded_labor(encoded: &[u8]) -> usize {
+    match encoded.first() {
+        Some(&TAKE_OVER) => SEARCH_LABOR,
+        Some(&CHANGE) => labor_of_change(encoded),
+        _ => 0,
+    }
+}
+
+fn labor_of_change(encoded: &[u8]) -> usize {
+    let Ok((Command { operation: Operation::Change { call }, .. }, _)) = Command::decode(encoded)
+    else {
+        return 0;
+    };
+    if Call::passes_by_all(call) { SEARCH_LABOR } else { Call::scattered_elements(call) }
 }
 
 impl Operation<'_> {

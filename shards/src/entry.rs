@@ -17,7 +17,7 @@
 //! fail half way. Damage is not looked for here: logs and links have checksums of their own.
 
 use crate::command::{
-    COMMAND_HEAD_BYTES_MAX, Command, DecodeError, is_encoded_costly, is_encoded_read,
+    COMMAND_HEAD_BYTES_MAX, Command, DecodeError, encoded_labor, is_encoded_read,
     is_encoded_transaction,
 };
 use crate::headroom::HeadroomBuffer;
@@ -31,9 +31,9 @@ pub const ENTRY_COMMANDS_MAX: usize = Version::ORDINALS;
 /// Encoded commands in one entry, in bytes, at most. A single command may be longer.
 pub const ENTRY_BYTES_MAX: usize = 1 << 20;
 
-/// Commands in one entry that look for elements of lists, or rename or copy a value, at most. Each
-/// may take a millisecond or more, and a core hears nobody before it has applied the whole entry.
-pub const ENTRY_COSTLY_MAX: usize = 8;
+/// An entry with so much [labor](encoded_labor) takes no more: eight searches, or some ten
+/// milliseconds of new members. A core hears nobody before it has applied the whole entry.
+const ENTRY_LABOR_MAX: usize = 2_048;
 
 /// Touches in one entry, at most.
 pub const ENTRY_TOUCHES_MAX: usize = 512;
@@ -84,8 +84,8 @@ pub struct EntryBuilder {
     /// The entry as it will be, with the header left blank; empty before the first command.
     bytes: HeadroomBuffer,
     commands: usize,
-    /// Those that count against [`ENTRY_COSTLY_MAX`].
-    costly: usize,
+    /// What they count for against [`ENTRY_LABOR_MAX`].
+    labor: usize,
     /// Bytes reserved with the first command.
     reserved: usize,
 }
@@ -127,7 +127,8 @@ impl EntryBuilder {
 
     fn of_one_write(bytes: HeadroomBuffer) -> Self {
         debug_assert!(is_one_write(&bytes[COMMANDS_START..]), "not a write command");
-        EntryBuilder { bytes, commands: 1, costly: 0, reserved: 0 }
+        let labor = encoded_labor(&bytes[COMMANDS_START..]);
+        EntryBuilder { bytes, commands: 1, labor, reserved: 0 }
     }
 
     /// The commands gathered, one behind the other.
@@ -154,7 +155,7 @@ impl EntryBuilder {
     #[inline]
     pub fn has_room_for(&self, encoded: &[u8]) -> bool {
         let is_one_too_many = is_encoded_transaction(encoded)
-            || (self.costly >= ENTRY_COSTLY_MAX && is_encoded_costly(encoded));
+            || (self.labor >= ENTRY_LABOR_MAX && encoded_labor(encoded) > 0);
         self.is_empty() || (!self.is_full_with(encoded.len()) && !is_one_too_many)
     }
 
@@ -200,7 +201,7 @@ impl EntryBuilder {
         }
         self.bytes.buffer_mut().extend_from_slice(encoded);
         self.commands += 1;
-        self.costly += usize::from(is_encoded_costly(encoded));
+        self.labor += encoded_labor(encoded);
     }
 
     /// The entry with this opening, whose touches are at most [`ENTRY_TOUCHES_MAX`]; the builder is
@@ -209,7 +210,7 @@ impl EntryBuilder {
         let Opening { stamp, touches, key_secret } = opening;
         let mut bytes = std::mem::take(&mut self.bytes);
         let commands = std::mem::take(&mut self.commands);
-        self.costly = 0;
+        self.labor = 0;
         if commands == 0 {
             bytes.buffer_mut().resize(HEADER_BYTES, 0);
         }
@@ -447,7 +448,7 @@ mod tests {
         let call = b"\x41\x01\0\0\0\x02m";
         let change = encoded(&Command { key: b"list", operation: Operation::Change { call } });
         let mut builder = EntryBuilder::new();
-        (0..ENTRY_COSTLY_MAX).for_each(|_| builder.push(&change));
+        (0..8).for_each(|_| builder.push(&change));
         assert!(!builder.has_room_for(&change));
         let how = crate::command::TakeOver { removes: true, only_if_absent: false };
         let rename = Command { key: b"new", operation: Operation::TakeOver { from: b"old", how } };
@@ -455,6 +456,30 @@ mod tests {
         builder.push(&encoded(&set(b"key", b"value")));
         builder.finish(Opening::default());
         assert!(builder.has_room_for(&change));
+    }
+
+    #[test]
+    fn an_entry_has_few_commands_that_change_many_members_and_many_that_push_as_much() {
+        use crate::collections::{Action, Call, Kind, push_element};
+        let commands_of = |kind, action, elements| {
+            let mut call = Vec::new();
+            Call { numbers: [1_000, 0], ..Call::new(kind, action) }.encode(&mut call);
+            (0..elements).for_each(|_| push_element(&mut call, b"scorenam"));
+            let operation = Operation::Change { call: &call };
+            let change = encoded(&Command { key: b"key", operation });
+            let mut builder = EntryBuilder::new();
+            while builder.has_room_for(&change) {
+                builder.push(&change);
+            }
+            builder.len()
+        };
+        assert_eq!(commands_of(Kind::SortedSet, Action::Put, 1_000), 3);
+        assert_eq!(commands_of(Kind::Set, Action::Remove, 1_000), 3);
+        assert_eq!(commands_of(Kind::Set, Action::Pop, 0), 3);
+        assert_eq!(commands_of(Kind::SortedSet, Action::RemoveRange, 2), 64);
+        assert_eq!(commands_of(Kind::Hash, Action::Put, 1_000), 5);
+        assert_eq!(commands_of(Kind::Hash, Action::Put, 2), ENTRY_COMMANDS_MAX);
+        assert!(commands_of(Kind::List, Action::Push, 1_000) > 100);
     }
 
     fn encoded(command: &Command<'_>) -> Vec<u8> {

@@ -248,6 +248,21 @@ impl<'a> Call<'a> {
         }
     }
 
+    /// How many fields or members an encoded call changes, as far as it tells. Elements of lists
+    /// and streams do not count, as they are in one place together.
+    pub(crate) fn scattered_elements(encoded: &[u8]) -> usize {
+        /// Most ranges that are removed have next to nothing, and some have hundreds.
+        const RANGE_MEMBERS: usize = 32;
+        let Some(call) = Call::decode(encoded) else { return 0 };
+        match (call.kind, call.action) {
+            (Kind::List | Kind::Stream, _) => 0,
+            (_, Action::RemoveRange) => RANGE_MEMBERS,
+            (_, Action::Pop) => call.numbers[0].clamp(0, i32::MAX.into()) as usize,
+            (Kind::Hash, Action::Put) => call.elements.count() / 2,
+            (Kind::Hash | Kind::Set | Kind::SortedSet, _) => call.elements.count(),
+        }
+    }
+
     /// Whether a [`Deliver`](Action::Deliver) is about what is pending.
     pub(crate) fn delivers_again(&self) -> bool {
         { self.elements }.nth(2).flatten().and_then(StreamId::from_bytes).is_some()

@@ -60,8 +60,11 @@ impl Courier<'_> {
         operation: &Operation<'_>,
     ) {
         let value_len = outcome.value.map_or(0, <[u8]>::len);
-        if let Operation::ReadTransaction { .. } = operation {
-            self.work.note_looked_at(outcome.number);
+        if let Operation::Ask { .. } | Operation::ReadTransaction { .. } = operation {
+            self.work.note_elements(value_len);
+            if let Operation::ReadTransaction { .. } = operation {
+                self.work.note_looked_at(outcome.number);
+            }
         }
         if let Err(status) = self.work.take_value(value_len, operation) {
             return self.fail(shard, view, &[origin], status);

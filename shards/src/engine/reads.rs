@@ -35,7 +35,7 @@ use crate::store::Ahead;
 
 /// Ticks after which an unconfirmed round is tried again.
 const RETRY_TICKS: u32 = 3;
-/// Reads of one batch: a turn can end only between two.
+/// Reads of one batch: a turn can end only between two, or behind an answer with elements.
 const BATCH_READS_MAX: usize = 256;
 /// Batches whose memory is kept.
 const SPARES_MAX: usize = 8;
@@ -164,6 +164,19 @@ impl Pending {
     fn may_run(&self, applied: Index) -> bool {
         matches!(self.stage, Stage::Confirmed(index) if index <= applied)
     }
+}
+
+/// Reads that may run.
+#[derive(Debug)]
+pub struct Runnable {
+    /// The reads.
+    pub batch: ReadBatch,
+    /// The entry that bars them.
+    pub barred_by: Option<(Index, Term)>,
+    /// Where and how they have waited.
+    place: usize,
+    stage: Stage,
+    not_before: Index,
 }
 
 /// Confirmed reads that have found their keys due.
@@ -363,10 +376,20 @@ impl Reads {
         self.pending.iter().any(|pending| pending.may_run(applied))
     }
 
-    /// The next batch that may run now that `applied` is applied, and what bars it.
-    pub fn next_runnable(&mut self, applied: Index) -> Option<(ReadBatch, Option<(Index, Term)>)> {
+    /// Takes out the next batch that may run now that `applied` is applied.
+    pub fn next_runnable(&mut self, applied: Index) -> Option<Runnable> {
         let place = self.pending.iter().position(|pending| pending.may_run(applied))?;
-        self.pending.remove(place).map(|pending| (pending.batch, pending.barred_by))
+        let Pending { stage, not_before, barred_by, batch } = self.pending.remove(place)?;
+        Some(Runnable { batch, barred_by, place, stage, not_before })
+    }
+
+    /// Puts the batch that was taken out last back where it was, but for so many that have run.
+    pub fn put_back(&mut self, runnable: Runnable, done: usize) {
+        let Runnable { batch: whole, barred_by, place, stage, not_before } = runnable;
+        let mut batch = self.spares.pop().unwrap_or_default();
+        whole.iter().skip(done).for_each(|parcel| batch.push(&parcel));
+        self.pending.insert(place, Pending { stage, not_before, barred_by, batch });
+        self.recycle(whole);
     }
 
     /// Keeps a batch's memory for the next.
@@ -505,7 +528,7 @@ mod tests {
         reads.start_round(Nanos(0));
         reads.push(&read(2, false), Index(0));
         assert_eq!(reads.confirm_all(Index(3)), 2);
-        let runnable = std::iter::from_fn(|| Some(reads.next_runnable(Index(3))?.0));
+        let runnable = std::iter::from_fn(|| Some(reads.next_runnable(Index(3))?.batch));
         assert_eq!(sequences(runnable), [1, 2]);
     }
 
@@ -528,7 +551,7 @@ mod tests {
         reads.push(&read(2, false), Index(0));
         reads.push(&read(3, true), Index(5));
         reads.confirm_all(Index(5));
-        let runnable = std::iter::from_fn(|| Some(reads.next_runnable(Index(5))?.0));
+        let runnable = std::iter::from_fn(|| Some(reads.next_runnable(Index(5))?.batch));
         assert_eq!(sequences(runnable), [1, 2, 3]);
     }
 

@@ -262,6 +262,36 @@ fn reads_of_many_cores_are_answered_in_several_turns_and_hold_up_no_other_shard(
 }
 
 #[test]
+fn reads_of_many_elements_are_answered_in_several_turns_in_their_order_and_before_a_later_write() {
+    use crate::collections::{Action, Call, Kind, push_element};
+    let (mut engine, now) = lone_leader();
+    let (mut push, mut all) = (Vec::new(), Vec::new());
+    Call::new(Kind::List, Action::Push).encode(&mut push);
+    (0..5_000).for_each(|_| push_element(&mut push, b"an element"));
+    Call::new(Kind::List, Action::All).encode(&mut all);
+    let write = Command { key: b"key", operation: Operation::Change { call: &push } };
+    let read = Command { key: b"key", operation: Operation::Ask { call: &all, peek: true } };
+    let mut asked = 0;
+    // Returns the token of each reply, and its number: for a read, the length of the list.
+    let mut turn = |command: &Command<'_>, times| {
+        let (mut batch, mut outputs) = (RequestBatch::default(), Outputs::default());
+        for _ in 0..times {
+            batch.push(ShardId(0), Token { sequence: asked, ..Token::default() }, true, command);
+            asked += 1;
+        }
+        engine.step(now, Input::Requests(&mut batch), &mut outputs);
+        engine.step(now, Input::EndOfTurn, &mut outputs);
+        let replies = outputs.replies.headers.iter();
+        replies.map(|reply| (reply.token.sequence, reply.number)).collect::<Vec<_>>()
+    };
+    assert_eq!(turn(&write, 1), [(0, 5_000)]);
+    let turns = [turn(&read, 600), turn(&read, 0), turn(&set(b"", Expiry::Never), 1)];
+    assert!(turns[..2].iter().all(|replies| (50..100).contains(&replies.len())));
+    let expected: Vec<_> = (1..=600).map(|token| (token, 5_000)).chain([(601, 1)]).collect();
+    assert_eq!(turns.concat(), expected);
+}
+
+#[test]
 fn a_node_that_is_alone_keeps_no_log_for_others() {
     let (mut engine, now) = lone_leader();
     let (mut batch, mut outputs) = (RequestBatch::default(), Outputs::default());

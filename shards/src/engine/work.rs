@@ -9,7 +9,8 @@
 //! Three things are held back. *Applying*: replicas that got nothing of a turn's share come first
 //! in the next one. The share grows with the requests that the turn has taken, or a core that is
 //! kept busy with reads would fall ever further behind its leaders. *Reads*, once other cores have
-//! been answered much: each of those bounds what it asks, but there may be hundreds of them.
+//! been answered much, or anybody with many elements: each of those bounds what it asks, but there
+//! may be hundreds of them.
 //! *Removing* for its own sake: shards in which more is to expire or to evict queue, and now and
 //! then the leader of one of them may propose an entry for no other reason; not while applying lags
 //! behind. What is removed is out of sight already, or only too much, so there is time: as fast as
@@ -37,12 +38,15 @@ const UNITS_PER_TURN: u64 = 2_048;
 /// A turn that has taken many requests may apply so many units for each, up to a bound.
 const UNITS_PER_REQUEST: u64 = 2;
 const UNITS_PER_TURN_MAX: u64 = 8 * UNITS_PER_TURN;
-/// What a turn answers other cores before it leaves reads to the next, in units (32 MiB),
+/// What a turn answers before it leaves reads to the next, in units (32 MiB to other cores),
 const ANSWER_UNITS_PER_TURN: u64 = 32 << 10;
 /// and what each shard may answer in any case.
 const ANSWER_UNITS_PER_SHARD: u64 = 2 << 10;
 /// A unit for so many bytes of an entry, since values are copied and hashed.
 const BYTES_PER_UNIT: u64 = 1_024;
+/// A unit for so many bytes of an answer with elements, each of which is put into the words of a
+/// protocol. A turn has 4 MiB of them then, which take some 25 ms.
+const ELEMENT_BYTES_PER_UNIT: u64 = 128;
 /// How often a core has an entry to apply that is there for no other reason than that there is more
 /// to remove. Some five hundred entries are removed by each, which makes an eighth of a million per
 /// second. Every follower has as much to do with it as the leader has: so each leader proposes them
@@ -126,6 +130,11 @@ impl Work {
     #[inline]
     pub fn note_answer(&mut self, value_bytes: usize) {
         self.answer_units += 1 + value_bytes as u64 / BYTES_PER_UNIT;
+    }
+
+    /// Somebody was answered with so many bytes of elements.
+    pub fn note_elements(&mut self, bytes: usize) {
+        self.answer_units += bytes as u64 / ELEMENT_BYTES_PER_UNIT;
     }
 
     /// Whether a replica leaves further reads to the next turn.

@@ -30,7 +30,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::call::{Action, Call};
-use super::packed::{Elements, Packed, Record, Records, push_absent, push_element, push_scored};
+use super::packed::{
+    Composer, Elements, Packed, Record, Records, push_absent, push_element, push_scored,
+};
 use super::sorted_set::{Bound, bounds, compare, new_score, order, score_and_name, score_of};
 use super::{ANSWER_BYTES_MAX, Becomes, Changed, Kind, check_length, chosen, list};
 use crate::random::SplitMix;
@@ -55,6 +57,8 @@ pub(crate) struct Segmented {
     names: Sequence,
     /// For streams, what is pending by consumers.
     tallies: Tallies,
+    /// For lists, what changes have looked at to find an element. Each replica's own.
+    passed_bytes: u64,
 }
 
 impl Segmented {
@@ -69,7 +73,7 @@ impl Segmented {
             _ => Arrangement::ByName(secret),
         };
         let (records, names) = (Sequence::new(kind, arrangement), Sequence::new(kind, names));
-        Segmented { kind, records, names, tallies: Tallies::new() }
+        Segmented { kind, records, names, tallies: Tallies::new(), passed_bytes: 0 }
     }
 
     /// What a packed collection becomes.
@@ -115,6 +119,11 @@ impl Segmented {
             Kind::Stream => self.names.accounted_bytes() as u64,
             _ => self.accounted_bytes(),
         }
+    }
+
+    /// Bytes of a list that changes have passed by so far, to find their elements.
+    pub fn passed_bytes(&self) -> u64 {
+        self.passed_bytes
     }
 
     /// A number that is equal for two collections exactly when these are, but for collisions.
@@ -383,8 +392,11 @@ impl Segmented {
 
     fn insert(&mut self, call: &Call<'_>) -> Result<i64, Status> {
         let pivot = call.first();
-        let has_pivot =
-            |place: &Place| self.records.packed(*place).find(self.kind, pivot).is_some();
+        let has_pivot = |place: &Place| {
+            let packed = self.records.packed(*place);
+            self.passed_bytes += packed.body.len() as u64;
+            packed.find(self.kind, pivot).is_some()
+        };
         let Some(place) = self.records.places().find(has_pivot) else { return Ok(-1) };
         self.records.edit(Some(place), call, &mut Vec::new())?;
         Ok(self.len() as i64)
@@ -404,7 +416,9 @@ impl Segmented {
         while left > 0
             && let Some(place) = next
         {
-            let records = self.records.packed(place).records(self.kind);
+            let packed = self.records.packed(place);
+            self.passed_bytes += packed.body.len() as u64;
+            let records = packed.records(self.kind);
             let share = records.filter(|record| record.is_called(element)).count().min(left);
             if share > 0 {
                 shares.push((place, share));
@@ -498,14 +512,14 @@ impl Segmented {
         // The score that each member had, and the one that it gets.
         let mut scores = BTreeMap::new();
         for (given, name) in given {
-            let (former, current) = *scores.entry(name).or_insert_with(|| {
+            let (_, current) = scores.entry(name).or_insert_with(|| {
                 let score = self.score(name);
                 (score, score)
             });
-            let score = new_score(call, current, given)?;
-            let Some(score) = score.filter(|score| !is_score(current, *score)) else { continue };
-            scores.insert(name, (former, Some(score)));
-            number += i64::from(current.is_none() || call.has(Action::COUNT_CHANGED));
+            let score = new_score(call, *current, given)?;
+            let Some(score) = score.filter(|score| !is_score(*current, *score)) else { continue };
+            let is_new = current.replace(score).is_none();
+            number += i64::from(is_new || call.has(Action::COUNT_CHANGED));
         }
         scores.retain(|_, (former, score)| score.is_some_and(|score| !is_score(*former, score)));
         self.put_all(&scores)?;
@@ -521,12 +535,28 @@ impl Segmented {
         self.edit_in_order(Action::Remove, former.collect());
         let new = scores.iter().filter_map(|(name, (_, score))| Some(((*score)?, *name)));
         let new: Vec<_> = new.collect();
+        if self.segment_counts() == [0, 0] && !new.is_empty() {
+            self.fill_with(new);
+            return Ok(());
+        }
         let members: Vec<_> =
             new.iter().map(|(score, name)| (*name, scored(*score, name))).collect();
         self.edit_in_order(Action::Put, new);
         let members = members.iter().map(|(name, member)| (*name, &member[..]));
         self.names.edit_by_name(&Call::new(Kind::SortedSet, Action::Put), members)?;
         Ok(())
+    }
+
+    /// Lets an empty sorted set have these members, which stand by their names. It comes to the
+    /// same segments as if each sequence were edited, which would sort them all twice more.
+    fn fill_with(&mut self, mut members: Vec<(f64, &[u8])>) {
+        members.sort_by(|one, other| compare(one.0, other.0));
+        let mut packed = Vec::new();
+        let mut composer = Composer::new(&mut packed);
+        members.iter().for_each(|(score, name)| composer.push_scored(*score, name));
+        composer.finish(members.len() as u32);
+        self.records.fill(Packed::of(&packed));
+        self.names.fill(Packed::of(&packed));
     }
 
     /// Adds or removes members, but not by name. A segment is written once for all that belongs

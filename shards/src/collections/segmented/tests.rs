@@ -352,6 +352,21 @@ fn sorted_sets_in_segments_come_to_the_same_as_packed_ones() {
     run(Kind::SortedSet, step_of_scores);
 }
 
+#[test]
+fn many_members_at_once_make_the_segments_that_a_packed_sorted_set_would() {
+    let mut pair = Pair::new(Kind::SortedSet, 1);
+    let mut elements = Vec::new();
+    for _ in 0..5_000 {
+        let (score, name) = (pair.below(300) as f64, pair.below(4_000).to_string());
+        push_scored(&mut elements, score, name.as_bytes());
+    }
+    let call = Call { elements: Elements::of(&elements), ..Call::new(pair.kind, Action::Put) };
+    pair.change(&call).expect("they are taken");
+    pair.check();
+    let cut = Segmented::of_packed(pair.kind, &pair.packed.expect("members"), SECRET);
+    assert_eq!(state(&pair.segmented), state(&cut));
+}
+
 /// Logs are applied anew by later versions, and those compare digests with this one.
 #[test]
 fn calls_lead_to_the_same_bytes_and_segments_in_every_version() {

@@ -12,10 +12,10 @@
 use raft::eraftpb::{ConfChange, Entry, EntryType};
 
 use super::{Proposed, Replica};
-use crate::command::Command;
+use crate::command::{Command, is_encoded_question};
 use crate::contract::Now;
 use crate::defect::{self, Defect};
-use crate::engine::reads::ReadBatch;
+use crate::engine::reads::{ReadBatch, Runnable};
 use crate::engine::{Courier, Parcel};
 use crate::entry::EntryReader;
 use crate::ids::{Index, Millis, Term, Version};
@@ -310,15 +310,30 @@ impl Replica {
             }
         }
         let mut running = None;
-        while let Some((batch, barred_by)) = self.reads.next_runnable(self.applied.0) {
+        while let Some(runnable) = self.reads.next_runnable(self.applied.0) {
             let running = *running.get_or_insert_with(|| self.clock.running(now));
-            self.run_batch(running, &batch, barred_by, courier);
-            self.reads.recycle(batch);
+            match self.run_some(running, &runnable, courier) {
+                done if done < runnable.batch.len() => self.reads.put_back(runnable, done),
+                _ => self.reads.recycle(runnable.batch),
+            }
             if courier.work.has_answered_enough() {
                 return self.reads.has_runnable(self.applied.0);
             }
         }
         false
+    }
+
+    /// Runs reads until the turn has answered with enough elements. Returns how many have run.
+    fn run_some(&mut self, running: Millis, reads: &Runnable, courier: &mut Courier<'_>) -> usize {
+        let mut ahead = reads.batch.ahead();
+        for (number, parcel) in reads.batch.iter().enumerate() {
+            let lookup = ahead.next_read(&self.store);
+            self.run_read(lookup, running, &parcel, reads.barred_by, courier);
+            if is_encoded_question(parcel.command) && courier.work.has_answered_enough() {
+                return number + 1;
+            }
+        }
+        reads.batch.len()
     }
 
     /// Runs reads, which `barred_by` bars, at the applied state and as of shard time `running`.

@@ -94,7 +94,9 @@ impl Store {
             return self.refuse(target, Status::Invalid, OldValue::Drop);
         };
         let (before, writes) = (collection.accounted_bytes(), collection.writes());
-        let searched = if call.is_search() { collection.searched_bytes() } else { 0 };
+        let passed = collection.passed_bytes();
+        let is_ledger_searched = call.kind == Kind::Stream && call.is_search();
+        let searched = if is_ledger_searched { collection.searched_bytes() } else { 0 };
         let growth_max = growth_max(call, collection.len());
         // Entries leave some room, so that a full stream can be read and acknowledged.
         let kept = if call.action == Action::Append { bytes_max / 16 } else { 0 };
@@ -106,10 +108,10 @@ impl Store {
         let after = collection.accounted_bytes();
         debug_assert!(after <= before + growth_max, "{before} bytes became {after}");
         let written = (collection.writes() - writes) * TOUCHED_BYTES as u64 / 4;
+        let searched = searched + collection.passed_bytes() - passed;
         let reference = Reference::to(collection, reference.name);
         self.bytes = self.bytes - before + after;
-        self.rewritten_bytes += if call.kind == Kind::Stream { written } else { 0 };
-        self.rewritten_bytes += (call.elements.bytes().len() + TOUCHED_BYTES) as u64;
+        self.rewritten_bytes += written + (call.elements.bytes().len() + TOUCHED_BYTES) as u64;
         self.rewritten_bytes += searched.max(before.abs_diff(after));
         let changed = match changed {
             Ok(changed) => changed,

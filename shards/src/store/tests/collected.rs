@@ -374,3 +374,25 @@ fn a_copy_drives_out_what_was_not_used_and_not_its_source() {
     assert_eq!((copied.status, bench.store.evicted() > 0), (Status::Ok, true));
     assert_eq!(bench.order()[..2], ["copy", "set"]);
 }
+
+/// A turn applies as much as this says, and hears nobody meanwhile.
+#[test]
+fn a_change_of_a_long_collection_counts_for_the_segments_that_it_comes_by() {
+    let mut bench = Bench::new(64 << 20);
+    let names: Vec<_> = (0..50_000).map(|number| format!("{number:020}")).collect();
+    let names: Vec<_> = names.iter().map(String::as_str).collect();
+    let mut work_of = |key, kind, action, elements: &[&str]| {
+        let before = bench.store.rewritten_bytes();
+        let call = call(kind, action, elements);
+        assert_eq!(bench.apply(key, Operation::Change { call: &call }).status, Status::Ok);
+        bench.store.rewritten_bytes() - before
+    };
+    work_of("set", Kind::Set, Action::Put, &names[100..]);
+    let one = work_of("set", Kind::Set, Action::Put, &names[..1]);
+    assert!(work_of("set", Kind::Set, Action::Put, &names[1..100]) > 10 * one);
+    work_of("list", Kind::List, Action::Push, &names);
+    assert!(work_of("list", Kind::List, Action::Remove, &names[..1]) < 2 * one);
+    assert!(work_of("list", Kind::List, Action::Insert, &names[1..3]) < 2 * one);
+    assert!(work_of("list", Kind::List, Action::Remove, &["none"]) > 1_000_000);
+    assert!(work_of("list", Kind::List, Action::Insert, &["none", "new"]) > 1_000_000);
+}
