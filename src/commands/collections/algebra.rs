@@ -26,6 +26,10 @@ use crate::commands::{Execution, errors};
 const MEMBERS_PER_QUESTION: usize = 16;
 /// Names that are asked about at once.
 const NAMES_AT_ONCE: usize = 4_096;
+/// Members that are tried, at most, to come to the limit of a count without reading a whole set.
+const TRIED_MEMBERS_MAX: usize = 4 * NAMES_AT_ONCE;
+/// They are one in so many of the smallest set: if in vain, they add little to what was read.
+const TRIED_SHARE: usize = 4 * MEMBERS_PER_QUESTION;
 
 /// What is made of several sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -162,15 +166,49 @@ impl Combination {
         let read = whole.iter().map(|source| source.read(stage));
         let read = read.collect::<Result<Vec<_>, _>>()?;
         let mut members = self.unite(whole, &read);
+        self.narrow(stage, &mut members, others)?;
+        Ok(take(members))
+    }
+
+    /// Whether the first pages of the smallest set show that an intersection has so many members.
+    /// To find none there takes a fraction of what it takes to count all.
+    fn has_at_least(&self, stage: &mut Stage<'_>, wanted: usize) -> Result<bool, &'static str> {
+        let sources = self.sources(stage)?;
+        let Some((smallest, others)) = sources.split_first() else { return Ok(false) };
+        let tried_max = (smallest.length / TRIED_SHARE).min(TRIED_MEMBERS_MAX);
+        let (mut cursor, mut tried, mut found) = (0, 0, 0);
+        while found < wanted && wanted - found <= tried_max.saturating_sub(tried) {
+            let count = (wanted - found).max(tried).min(tried_max - tried);
+            let call = Call::new(smallest.kind, Action::Page);
+            let call = Call { numbers: [cursor, count as i64], ..call };
+            let (next, page) = stage.ask_with_number(smallest.key, &call)?;
+            let mut members = smallest.members(&page).collect::<Members<'_>>();
+            tried += members.len();
+            self.narrow(stage, &mut members, others)?;
+            (cursor, found) = (next, found + members.len());
+            if cursor == 0 {
+                break;
+            }
+        }
+        Ok(found >= wanted)
+    }
+
+    /// Keeps the members that all `others` have, or for a difference none of them.
+    fn narrow(
+        &self,
+        stage: &mut Stage<'_>,
+        members: &mut Members<'_>,
+        others: &[Source<'_>],
+    ) -> Result<(), &'static str> {
         for other in others {
-            let mut scores = other.scores(stage, &members)?.into_iter();
+            let mut scores = other.scores(stage, members)?.into_iter();
             members.retain_mut(|(_, score)| {
                 let more = scores.next().flatten();
                 *score = more.map_or(*score, |more| self.aggregate.of(*score, more));
                 more.is_some() == (self.how == How::Intersection)
             });
         }
-        Ok(take(members))
+        Ok(())
     }
 
     /// What any of the sets has that were read.
@@ -418,7 +456,10 @@ fn count(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>, kind: Kind
     let Some(limit) = limit else { return execution.error(errors::SYNTAX) };
     let combination = Combination::new(How::Intersection, kind, &keys);
     let run = move |stage: &mut Stage<'_>, _: Arguments<'_>, _: Version, out: &mut Vec<u8>| {
-        let count = combination.with_members(stage, |members| members.len())?;
+        let count = match limit > 0 && combination.has_at_least(stage, limit)? {
+            true => limit,
+            false => combination.with_members(stage, |members| members.len())?,
+        };
         encode::integer(out, if limit == 0 { count } else { count.min(limit) } as i64);
         Ok(())
     };

@@ -322,7 +322,11 @@ impl<'f> Stage<'f> {
         self.ask_with_number(key, &call).map(|(length, _)| length as usize)
     }
 
-    fn ask_with_number(
+    /// The same as [`ask`](Self::ask), with the number of the answer.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn ask_with_number(
         &mut self,
         key: &[u8],
         call: &CollectionCall<'_>,

@@ -276,6 +276,30 @@ fn a_small_set_is_combined_with_one_that_is_too_large_to_be_read() {
 }
 
 #[test]
+fn a_count_that_comes_to_its_limit_soon_reads_no_whole_set() {
+    let mut node = Follower::new();
+    node.fill("{k}large", Kind::Set, 0..50_000);
+    node.fill("{k}other", Kind::Set, 25_000..75_000);
+    node.fill("{k}few", Kind::Set, 49_990..55_000);
+    for (keys, limit, reply) in [
+        ("{k}large {k}other", 1, ":1"),
+        ("{k}large {k}other", 300, ":300"),
+        ("{k}large {k}other", 0, &format!("-{}", errors::READS_TOO_MUCH)),
+        ("{k}large {k}few", 3, ":3"),
+        ("{k}large {k}few", 11, ":10"),
+        ("{k}few {k}few", 5_011, ":5010"),
+    ] {
+        assert_eq!(node.command(&format!("SINTERCARD 2 {keys} LIMIT {limit}")), reply, "{limit}");
+    }
+    node.fill("{k}some", Kind::Set, 0..10_000);
+    node.fill("{k}others", Kind::Set, 10_000..20_000);
+    for limit in [1, 156, 625] {
+        let command = format!("SINTERCARD 13{} {{k}}others LIMIT {limit}", " {k}some".repeat(12));
+        assert_eq!(node.command(&command), ":0", "too much is read in vain with {limit}");
+    }
+}
+
+#[test]
 fn a_higher_version_of_an_earlier_epoch_is_not_taken_for_a_later_one() {
     let mut node = Follower::new();
     node.fill("k", Kind::Set, 0..1_000);
