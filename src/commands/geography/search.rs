@@ -1,8 +1,9 @@
 //! GEOSEARCH and GEORADIUS: the members of a sorted set whose places lie in an area.
 //!
 //! A client's search is an [errand](crate::session::errand): it asks where the member is that the
-//! area lies around, if it lies around one, and then for the ranges of scores that cover the area.
-//! Where the result is stored, or in a transaction, it runs on a copy of the keys, as
+//! area lies around, if it lies around one, and then for the ranges of scores that cover the area:
+//! for all in one read, so that no member moves from one to another in between. Where the result is
+//! stored, or in a transaction, it runs on a copy of the keys, as
 //! [scripts](crate::commands::scripts) do.
 
 use std::collections::BTreeSet;
@@ -16,6 +17,7 @@ use shards::collections::{
 use shards::command::{Command, Operation};
 use shards::ids::ShardId;
 use shards::reply::{Reply, Status};
+use shards::transaction::answers;
 
 use super::place::{Area, Place};
 use super::{Unit, coordinates, distance, parse_place};
@@ -315,8 +317,8 @@ enum Phase {
     Finding,
     /// The middle is known, and there are ranges to look at.
     Located(Place),
-    /// So many answers are to come.
-    Searching(Place, usize),
+    /// It was asked for a page of each unfinished range.
+    Searching(Place),
     /// The client has its answer.
     Answered,
 }
@@ -364,7 +366,10 @@ impl Errand for Searcher {
                 push_element(&mut name_element, name);
                 let elements = Elements::of(&name_element);
                 let call = Call { elements, ..Call::new(Kind::SortedSet, Action::Find) };
-                self.ask(0, &call, connection, context);
+                let mut encoded = Vec::new();
+                call.encode(&mut encoded);
+                let question = self.question(&encoded, connection);
+                self.send(&question, connection, context);
                 self.phase = Phase::Finding;
             }
             (Phase::Begun, Center::Place(center)) => {
@@ -387,9 +392,7 @@ impl Errand for Searcher {
     ) {
         replies.settle(self.shard, false);
         let value = value.unwrap_or_default();
-        if !matches!(reply.status, Status::Ok | Status::NotFound) {
-            self.failure = Some(errors::of_status(reply.status));
-        }
+        self.note_status(reply.status);
         match self.phase {
             Phase::Finding => match (self.failure, place_of(value)) {
                 (None, Some(center)) => {
@@ -400,16 +403,16 @@ impl Errand for Searcher {
                 (None, None) if reply.status == Status::Ok => self.failure = Some(NO_MEMBER),
                 _ => {}
             },
-            Phase::Searching(center, unanswered) => {
-                self.take_page(center, reply.token.part as usize, Elements::of(value));
-                self.phase = match unanswered {
-                    2.. => Phase::Searching(center, unanswered - 1),
-                    _ if self.unfinished.is_empty() || self.search.has_enough(&self.found) => {
-                        Phase::Finding
-                    }
-                    _ if self.failure.is_none() => Phase::Located(center),
-                    _ => Phase::Finding,
-                };
+            Phase::Searching(center) => {
+                let asked = std::mem::take(&mut self.unfinished);
+                for (place, (answer, page)) in asked.into_iter().zip(answers(value, reply.token)) {
+                    self.note_status(answer.status);
+                    self.take_page(center, place, Elements::of(page.unwrap_or_default()));
+                }
+                let is_over = self.unfinished.is_empty()
+                    || self.search.has_enough(&self.found)
+                    || self.failure.is_some();
+                self.phase = if is_over { Phase::Finding } else { Phase::Located(center) };
             }
             _ => {}
         }
@@ -421,18 +424,25 @@ impl Errand for Searcher {
 }
 
 impl Searcher {
-    fn ask(
+    /// The read that asks its key an encoded call.
+    fn question<'a>(&'a self, call: &'a [u8], connection: &Connection) -> Command<'a> {
+        let operation = Operation::Ask { call, peek: connection.replies.is_peeking() };
+        Command { key: &self.key, operation }
+    }
+
+    fn send(
         &self,
-        part: u32,
-        call: &Call<'_>,
+        command: &Command<'_>,
         connection: &mut Connection,
         context: &mut SessionContext<'_>,
     ) {
-        let mut encoded = Vec::new();
-        call.encode(&mut encoded);
-        let operation = Operation::Ask { call: &encoded, peek: connection.replies.is_peeking() };
-        let command = Command { key: &self.key, operation };
-        connection.replies.send((self.sequence, part), self.shard, &command, context.requests);
+        connection.replies.send((self.sequence, 0), self.shard, command, context.requests);
+    }
+
+    fn note_status(&mut self, status: Status) {
+        if !matches!(status, Status::Ok | Status::NotFound) {
+            self.failure = Some(errors::of_status(status));
+        }
     }
 
     /// Notes which ranges are to be looked at.
@@ -449,15 +459,19 @@ impl Searcher {
         connection: &mut Connection,
         context: &mut SessionContext<'_>,
     ) {
-        let unfinished = std::mem::take(&mut self.unfinished);
-        for place in &unfinished {
+        let (mut commands, mut encoded) = (Vec::new(), Vec::new());
+        for place in &self.unfinished {
             let (range, passed) = &self.ranges[*place];
             let bounds = bounds(range);
             let elements = Elements::of(&bounds);
             let call = Call { elements, ..within([*passed, PAGE_MEMBERS as i64]) };
-            self.ask(*place as u32, &call, connection, context);
+            encoded.clear();
+            call.encode(&mut encoded);
+            self.question(&encoded, connection).encode(&mut commands);
         }
-        self.phase = Phase::Searching(center, unfinished.len());
+        let operation = Operation::ReadTransaction { commands: &commands };
+        self.send(&Command { key: b"", operation }, connection, context);
+        self.phase = Phase::Searching(center);
     }
 
     /// Takes some members of a range.

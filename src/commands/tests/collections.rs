@@ -133,3 +133,15 @@ fn a_pattern_that_would_keep_the_core_for_seconds_is_refused() {
         assert!(rig.request(request).starts_with("-ERR this pattern takes too long"));
     }
 }
+
+/// A write may come between two reads, and move a member from one range of scores to another.
+#[test]
+fn a_search_for_places_reads_all_of_its_area_at_once() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.command("GEOADD places -0.01 -0.01 near 0.02 0.02 far 5 5 away");
+    rig.sent.clear();
+    let search = |key| format!("GEOSEARCH {key} FROMLONLAT 0 0 BYRADIUS 10 km ASC");
+    dialogue(&mut rig, &[(&search("places"), "*2 $4 near $3 far")]);
+    assert_eq!(rig.sent.len(), 1);
+    dialogue(&mut rig, &[(&search("none"), "*0")]);
+}
