@@ -269,10 +269,11 @@ impl Arena {
         head
     }
 
-    /// What lies where an item once began, here or in another arena; nothing if no memory is there.
-    #[inline]
-    pub fn former_head(&self, address: Address) -> Option<&[u8; ITEM_BYTES_MIN]> {
-        self.bytes.rest_if_any(address.position())?.first_chunk()
+    /// Asks for the first byte of an item, and for the one that lies `further_bytes` behind it. Any
+    /// address will do, also [`Address::NONE`] and that of an item which is gone.
+    #[inline(always)]
+    pub fn prefetch(&self, address: Address, further_bytes: usize) {
+        self.bytes.prefetch(address.position(), further_bytes);
     }
 
     /// Whether an item of `bytes` bytes can stay where one is.

@@ -17,7 +17,7 @@ use self::item::{Layout, Marks};
 use super::arena::{Address, Arena, ITEM_BYTES_MAX};
 use super::blocks::Blocks;
 use super::digest;
-use super::prefetch::{LINE_BYTES, prefetch};
+use super::prefetch::{LINE_BYTES, prefetch_at};
 use crate::collections::Segmented;
 use crate::ids::Version;
 use hashbrown::HashMap;
@@ -627,19 +627,13 @@ impl Entries {
     /// may be gone, and its memory as well.
     #[inline(always)]
     pub fn prefetch_head(&self, address: Address) {
-        let Some(head) = self.arena.former_head(address) else { return };
-        prefetch(&head[0]);
-        prefetch(&head[item::HEADER_BYTES - 1]);
+        self.arena.prefetch(address, item::HEADER_BYTES - 1);
     }
 
     /// Asks for the first two cache lines of an entry. Most have no more, or one more.
-    #[inline]
+    #[inline(always)]
     pub fn prefetch_start(&self, address: Address) {
-        let item = self.arena.item(address);
-        prefetch(&item[0]);
-        if let Some(next) = item.get(LINE_BYTES) {
-            prefetch(next);
-        }
+        self.arena.prefetch(address, LINE_BYTES);
     }
 
     /// Asks for the end of an entry, which its beginning tells. Returns what else that tells: its
@@ -649,9 +643,7 @@ impl Entries {
         let item = self.arena.item(address);
         let (marks, neighbours) = (Marks::of(item), item::neighbours_of(item));
         let end = marks.data_at() + item::key_len_of(item, marks) + marks.value_len();
-        if let Some(last) = item.get(end - 1) {
-            prefetch(last);
-        }
+        prefetch_at(item, end - 1);
         neighbours
     }
 

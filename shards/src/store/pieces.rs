@@ -18,6 +18,8 @@
 
 use memmap2::{Advice, MmapMut, MmapOptions, UncheckedAdvice};
 
+use super::prefetch::prefetch_at;
+
 /// Freed pieces that stay resident: one for so many in use.
 const WARM_SHARE: usize = 32;
 /// Bytes that are given back in one step when all are.
@@ -135,10 +137,20 @@ impl<const BYTES: usize, const REGION_BYTES: usize> Pieces<BYTES, REGION_BYTES> 
         &mut self.regions[position / REGION_BYTES].bytes_mut()[position % REGION_BYTES..]
     }
 
-    /// [`Pieces::rest`], or nothing where there is no such region.
-    #[inline]
-    pub fn rest_if_any(&self, position: usize) -> Option<&[u8]> {
-        self.regions.get(position / REGION_BYTES)?.bytes().get(position % REGION_BYTES..)
+    /// Asks for the byte at `position`, and for the one that lies `further_bytes` behind it.
+    /// Neither need exist. Loops of these are faster the less else they do (`warm.rs`).
+    #[inline(always)]
+    pub fn prefetch(&self, position: usize, further_bytes: usize) {
+        if let Some(region) = self.regions.get(position / REGION_BYTES) {
+            prefetch_at(region.bytes(), position % REGION_BYTES);
+            prefetch_at(region.bytes(), position % REGION_BYTES + further_bytes);
+        }
+    }
+
+    /// Whether any region is left, for tests.
+    #[cfg(test)]
+    pub fn has_regions(&self) -> bool {
+        !self.regions.is_empty()
     }
 
     /// A piece's bytes, to be written.

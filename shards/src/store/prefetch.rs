@@ -32,6 +32,16 @@ pub fn prefetch_address<T>(address: *const T) {
     let _ = address;
 }
 
+/// Asks for the cache line of the byte at `position`, which need not be among `bytes`.
+#[inline(always)]
+pub fn prefetch_at(bytes: &[u8], position: usize) {
+    if cfg!(target_arch = "x86_64") {
+        prefetch_address(bytes.as_ptr().wrapping_add(position));
+    } else if let Some(byte) = bytes.get(position) {
+        prefetch(byte);
+    }
+}
+
 /// Asks for all fields of a value, and not for what they lead to. Without a hint it does nothing.
 #[inline]
 pub fn prefetch_fields<T>(value: &T) {

@@ -186,7 +186,7 @@ impl Store {
             self.prefetch_beginnings(group);
         }
         for (place, key) in wanted[..group.count].iter().enumerate() {
-            if let Some(later) = group.entry(place + AGAIN_KEYS) {
+            if let Some(&later) = group.addresses[..group.count].get(place + AGAIN_KEYS) {
                 self.entries.prefetch_start(later);
             }
             let address = &mut group.addresses[place];
@@ -229,9 +229,7 @@ impl Store {
 
     #[inline]
     fn prefetch_heads(&self, neighbours: &[[Address; 2]]) {
-        for neighbour in neighbours.as_flattened().iter().filter_map(|address| address.some()) {
-            self.entries.prefetch_head(neighbour);
-        }
+        neighbours.as_flattened().iter().for_each(|&entry| self.entries.prefetch_head(entry));
     }
 
     /// Brings what writes to `keys` will need into the caches; at most [`WARM_COMMANDS_MAX`] of
@@ -305,7 +303,7 @@ impl Store {
             }
             *address = self.table.candidate(hash, |other| self.entries.prefetch_start(other));
         }
-        group.entries().for_each(|address| self.entries.prefetch_start(address));
+        group.addresses[..count].iter().for_each(|&entry| self.entries.prefetch_start(entry));
     }
 
     /// Asks for what the next eviction will need, after one has brought the beginning of its

@@ -163,5 +163,5 @@ fn all_is_given_back_in_steps_that_go_by_what_is_resident() {
     }
     assert!(calls <= calls_max, "{calls} calls");
     assert_eq!((filled.runs.pages, filled.runs.warm.pages, filled.runs.cold.pages), (0, 0, 0));
-    assert!(filled.runs.regions.rest_if_any(0).is_none(), "a region is still mapped");
+    assert!(!filled.runs.regions.has_regions(), "a region is still mapped");
 }
