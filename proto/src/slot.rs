@@ -11,6 +11,8 @@ pub const SLOTS: u16 = 16_384;
 
 /// Bytes taken in one step.
 const STRIDE: usize = 8;
+/// In longer keys vectors find a byte sooner.
+const SHORT_KEY_BYTES_MAX: usize = 48;
 
 /// `TABLES[zeros][byte]` is the CRC, by the polynomial x^16 + x^12 + x^5 + 1, of the byte with so
 /// many zero bytes behind it.
@@ -56,7 +58,27 @@ pub fn crc16(bytes: &[u8]) -> u16 {
 }
 
 /// The part of `key` that is hashed: its hash tag, or all of it.
+#[inline]
 pub fn hash_tag(key: &[u8]) -> &[u8] {
+    if is_short_and_plain(key) { key } else { search_tag(key) }
+}
+
+/// Whether a key has the usual length and no `{`. To call a search costs more than this look at
+/// eight bytes at a time (S. Anderson, "Bit Twiddling Hacks": whether a word has a zero byte).
+#[inline]
+fn is_short_and_plain(key: &[u8]) -> bool {
+    const ONES: u64 = u64::from_le_bytes([1; STRIDE]);
+    let braces = |stride: &[u8; STRIDE]| {
+        let differing = u64::from_le_bytes(*stride) ^ u64::from_le_bytes([b'{'; STRIDE]);
+        differing.wrapping_sub(ONES) & !differing & ONES << 7
+    };
+    let Some(last) = key.last_chunk() else { return key.iter().all(|&byte| byte != b'{') };
+    key.len() <= SHORT_KEY_BYTES_MAX
+        && braces(last) == 0
+        && key.as_chunks().0.iter().all(|stride| braces(stride) == 0)
+}
+
+fn search_tag(key: &[u8]) -> &[u8] {
     let Some(open) = memchr::memchr(b'{', key) else { return key };
     let after = &key[open + 1..];
     match memchr::memchr(b'}', after) {
@@ -93,6 +115,18 @@ mod tests {
         for _ in 0..2_000 {
             let bytes = random.bytes(40);
             assert_eq!(crc16(&bytes), bitwise(&bytes), "{bytes:?}");
+        }
+    }
+
+    #[test]
+    fn a_tag_is_found_at_every_place_of_keys_of_every_length() {
+        for length in 3..SHORT_KEY_BYTES_MAX + 2 * STRIDE {
+            for place in 0..=length - 3 {
+                let mut key = vec![b'{' ^ 0x80; length];
+                assert_eq!(hash_tag(&key), key);
+                key[place..place + 3].copy_from_slice(b"{t}");
+                assert_eq!(hash_tag(&key), b"t", "at {place} of {length}");
+            }
         }
     }
 

@@ -30,11 +30,13 @@ pub enum ReadFrom {
 
 /// One request of a [`RequestBatch`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// It is copied in halves. A processor waits long for a token that it has to read from both.
+#[repr(C)]
 pub struct Request {
-    /// The shard that owns the key.
-    pub shard: ShardId,
     /// Whose reply it will be.
     pub token: Token,
+    /// The shard that owns the key.
+    pub shard: ShardId,
     /// Whether it only reads.
     pub is_read: bool,
     /// Whether the same connection has an unanswered request to this shard that this one must not

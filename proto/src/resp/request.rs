@@ -472,10 +472,11 @@ fn few_arguments(input: &[u8]) -> Option<(u8, &[u8])> {
 /// The argument that `input` starts with and what follows it, if it is all there and sound.
 #[inline(always)]
 fn whole_argument(input: &[u8], bytes_max: usize) -> Option<(&[u8], &[u8])> {
-    let line = input.strip_prefix(b"$")?;
-    let NumberLine::Number { number, bytes } = number_line(line) else { return None };
-    let length = usize::try_from(number).ok().filter(|&length| length <= bytes_max)?;
-    let (content, rest) = line.get(bytes..)?.split_at_checked(length)?;
+    let (length, behind) = match input {
+        [b'$', line @ ..] => short_number_line(line).or_else(|| long_length_line(line))?,
+        _ => return None,
+    };
+    let (content, rest) = behind.split_at_checked(length).filter(|_| length <= bytes_max)?;
     Some((content, rest.strip_prefix(b"\r\n")?))
 }
 
@@ -543,21 +544,36 @@ enum NumberLine {
 /// Reads the number on the line that `text` starts with.
 #[inline]
 fn number_line(text: &[u8]) -> NumberLine {
-    // Nearly every number has up to three digits, and its line is there.
-    let digit = |byte: u8| i64::from(byte - b'0');
-    match *text {
-        [ones @ b'0'..=b'9', b'\r', b'\n', ..] => {
-            NumberLine::Number { number: digit(ones), bytes: 3 }
+    match short_number_line(text) {
+        Some((number, rest)) => {
+            NumberLine::Number { number: number as i64, bytes: text.len() - rest.len() }
         }
-        [tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..] => {
-            NumberLine::Number { number: 10 * digit(tens) + digit(ones), bytes: 4 }
-        }
-        [hundreds @ b'1'..=b'9', tens @ b'0'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..] => {
-            let number = 100 * digit(hundreds) + 10 * digit(tens) + digit(ones);
-            NumberLine::Number { number, bytes: 5 }
-        }
-        _ => any_number_line(text),
+        None => any_number_line(text),
     }
+}
+
+/// The number and what follows its line, if that is there and has up to three digits, as nearly
+/// all have.
+#[inline(always)]
+fn short_number_line(text: &[u8]) -> Option<(usize, &[u8])> {
+    let digit = |byte: &u8| usize::from(byte - b'0');
+    match text {
+        [ones @ b'0'..=b'9', b'\r', b'\n', rest @ ..] => Some((digit(ones), rest)),
+        [tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', rest @ ..] => {
+            Some((10 * digit(tens) + digit(ones), rest))
+        }
+        [high @ b'1'..=b'9', tens @ b'0'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', rest @ ..] => {
+            Some((100 * digit(high) + 10 * digit(tens) + digit(ones), rest))
+        }
+        _ => None,
+    }
+}
+
+/// The same for any number that can be a length.
+#[inline]
+fn long_length_line(text: &[u8]) -> Option<(usize, &[u8])> {
+    let NumberLine::Number { number, bytes } = any_number_line(text) else { return None };
+    Some((usize::try_from(number).ok()?, text.get(bytes..)?))
 }
 
 fn any_number_line(text: &[u8]) -> NumberLine {
