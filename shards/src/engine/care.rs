@@ -198,6 +198,8 @@ impl Core {
             Message::Standing(shard, standing) => {
                 if let Some(replica) = self.replica_mut(shard) {
                     replica.take_standing(from, standing);
+                    // It may have left office.
+                    self.mark_dirty(shard);
                 }
             }
             Message::Removed(shard, id, term) => {
