@@ -80,6 +80,8 @@ pub enum Defect {
     DueReadsOvertaken,
     /// Requests do not wait behind a heavy write of their connection that waits for a window.
     HeavyWritesOvertaken,
+    /// A leader asks for turn after turn as long as an entry of its own is not committed.
+    TurnsInVain,
 }
 
 /// Whether the defect is active on this thread.

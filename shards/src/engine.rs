@@ -17,6 +17,7 @@ mod follower_reads;
 mod formation;
 pub mod frames;
 mod held;
+mod held_keys;
 mod homes;
 mod journal;
 mod lease;

@@ -185,9 +185,11 @@ impl EntryBuilder {
     /// Adds a command as [`Command::encode`] wrote it.
     ///
     /// # Panics
-    /// If there is no room for it, which [`has_room_for`](Self::has_room_for) tells.
+    /// If there is no room for it, which [`has_room_for`](Self::has_room_for) tells. A release
+    /// build only counts the commands: its callers have just asked.
     pub fn push(&mut self, encoded: &[u8]) {
-        assert!(self.has_room_for(encoded), "the entry has no room for this command");
+        assert!(self.commands < ENTRY_COMMANDS_MAX, "the entry has no room for this command");
+        debug_assert!(self.has_room_for(encoded), "the entry has no room for this command");
         debug_assert!(is_one_write(encoded), "not one encoded write command");
         if self.is_empty() {
             let needed = COMMANDS_START + encoded.len();
@@ -414,6 +416,13 @@ impl<'a> Iterator for Commands<'a> {
 #[derive(Clone, Debug)]
 pub struct Keys<'a> {
     encoded: &'a [u8],
+}
+
+impl<'a> Keys<'a> {
+    /// Those of any commands that were checked, encoded one behind the other.
+    pub(crate) fn of(encoded: &'a [u8]) -> Self {
+        Keys { encoded }
+    }
 }
 
 impl<'a> Iterator for Keys<'a> {

@@ -22,6 +22,7 @@ use std::collections::BTreeMap;
 
 use crate::collections::Call;
 use crate::command::{Command, DecodeError, Operation, VALUE_BYTES_MAX, has_encoded_commands};
+use crate::entry::Keys;
 use crate::ids::Version;
 use crate::reader::Reader;
 use crate::reply::{Reply, Status, Token};
@@ -73,6 +74,11 @@ pub fn each(mut commands: &[u8]) -> impl Iterator<Item = Command<'_>> {
         commands = &commands[length..];
         Some(command)
     })
+}
+
+/// How many they are.
+pub fn count(commands: &[u8]) -> usize {
+    Keys::of(commands).count()
 }
 
 /// Whether these encoded commands may add more than [`GROWTH_BYTES_MAX`] beyond their own bytes: by
@@ -187,7 +193,11 @@ impl Answers {
         let value_len = outcome.value.map_or(0, <[u8]>::len);
         let item = match self.encoded.len() + value_len <= VALUE_BYTES_MAX - RESERVED_BYTES {
             true => ReplyItem::of(self.count, outcome),
-            false => ReplyItem::bare(self.count, Status::AnswersTooLong),
+            // Who wants only strings can still tell that he has missed none.
+            false => ReplyItem {
+                flags: outcome.flags,
+                ..ReplyItem::bare(self.count, Status::AnswersTooLong)
+            },
         };
         item.encode(&mut self.encoded);
         self.count += 1;

@@ -16,6 +16,9 @@
 //! So a replica shows a key absent only once an entry says so, and every later question is answered
 //! with an index that covers this entry: what one replica has shown absent, no other shows.
 //!
+//! Reads wait in the order in which they came, so those that were due stand first. A turn that has
+//! answered enough leaves the rest to the next, as a leader's does, but none of those.
+//!
 //! Invariant: reads in here are not ordered with writes of their connections. Those that are go to
 //! the leader, and are taken out of here when a write follows them.
 
@@ -64,6 +67,14 @@ struct Pending {
     batch: ReadBatch,
 }
 
+impl Pending {
+    /// Its point, if nothing but its turn is waited for now that `applied` is applied.
+    fn reached(&self, applied: Index) -> Option<ReadPoint> {
+        let Stage::Confirmed(point) = self.stage else { return None };
+        (point.index <= applied || defect::is(Defect::FollowerReadsAtOnce)).then_some(point)
+    }
+}
+
 /// Reads that may run.
 #[derive(Debug)]
 pub struct Runnable {
@@ -72,7 +83,16 @@ pub struct Runnable {
     /// The shard time as of which they run.
     pub running: Millis,
     applied: Index,
+    /// How they have waited.
+    stage: Stage,
     age_ticks: u32,
+}
+
+impl Runnable {
+    /// Whether they have been tried before. A turn does not end before all such have run.
+    pub fn was_due(&self) -> bool {
+        matches!(self.stage, Stage::Due(..))
+    }
 }
 
 /// All reads of a replica that follows. See the module's description.
@@ -104,7 +124,7 @@ impl FollowerReads {
         self.recalled = None;
         match self.pending.back_mut() {
             Some(pending) if pending.stage == Stage::Gathering => pending.batch.push(parcel),
-            _ => self.add(Stage::Gathering, 0, parcel),
+            _ => self.add(self.pending.len(), Stage::Gathering, 0, parcel),
         }
     }
 
@@ -113,16 +133,23 @@ impl FollowerReads {
     pub fn push_due(&mut self, parcel: &Parcel<'_>, tried: &Runnable) {
         self.recalled = None;
         let stage = Stage::Due(tried.running, tried.applied);
-        match self.pending.iter_mut().find(|pending| pending.stage == stage) {
+        let place = self.due_len();
+        let last = self.pending.range_mut(..place).next_back();
+        match last.filter(|pending| pending.stage == stage) {
             Some(pending) => pending.batch.push(parcel),
-            None => self.add(stage, tried.age_ticks, parcel),
+            None => self.add(place, stage, tried.age_ticks, parcel),
         }
     }
 
-    fn add(&mut self, stage: Stage, age_ticks: u32, parcel: &Parcel<'_>) {
+    /// Batches of reads that are due.
+    fn due_len(&self) -> usize {
+        self.pending.iter().take_while(|pending| matches!(pending.stage, Stage::Due(..))).count()
+    }
+
+    fn add(&mut self, place: usize, stage: Stage, age_ticks: u32, parcel: &Parcel<'_>) {
         let mut batch = ReadBatch::default();
         batch.push(parcel);
-        self.pending.push_back(Pending { stage, age_ticks, batch });
+        self.pending.insert(place, Pending { stage, age_ticks, batch });
     }
 
     /// Bytes of the commands that wait.
@@ -137,7 +164,6 @@ impl FollowerReads {
 
     /// The number of a question, if there are reads that none was asked for.
     pub fn ask(&mut self) -> Option<u64> {
-        // What gathers stands at the end, or before reads that are due.
         let is_gathering = |pending: &&mut Pending| pending.stage == Stage::Gathering;
         let mut gathering = self.pending.iter_mut().filter(is_gathering).peekable();
         gathering.peek()?;
@@ -203,17 +229,26 @@ impl FollowerReads {
     /// The next batch that may run now that `applied` is applied, with this stamp.
     pub fn next_runnable(&mut self, applied: Index, stamp: Millis) -> Option<Runnable> {
         let runs_as_of = |pending: &Pending| match pending.stage {
-            Stage::Confirmed(point) => {
-                let may_run = point.index <= applied || defect::is(Defect::FollowerReadsAtOnce);
-                may_run.then_some(point.running)
-            }
             Stage::Due(running, tried_at) => (tried_at < applied).then(|| running.max(stamp)),
-            Stage::Gathering | Stage::Asked(_) | Stage::Refused => None,
+            _ => pending.reached(applied).map(|point| point.running),
         };
         let mut times = self.pending.iter().map(runs_as_of).enumerate();
         let (place, running) = times.find_map(|(place, running)| Some((place, running?)))?;
-        let pending = self.pending.remove(place)?;
-        Some(Runnable { batch: pending.batch, running, applied, age_ticks: pending.age_ticks })
+        let Pending { stage, age_ticks, batch } = self.pending.remove(place)?;
+        Some(Runnable { batch, running, applied, stage, age_ticks })
+    }
+
+    /// Puts confirmed reads back that were taken out last, but for so many that have run.
+    pub fn put_back(&mut self, runnable: Runnable, done: usize) {
+        let Runnable { mut batch, stage, age_ticks, .. } = runnable;
+        batch.forget_first(done);
+        self.recalled = None;
+        self.pending.insert(self.due_len(), Pending { stage, age_ticks, batch });
+    }
+
+    /// Whether reads wait for nothing but their turn now that `applied` is applied.
+    pub fn has_reached(&self, applied: Index) -> bool {
+        self.pending.iter().any(|pending| pending.reached(applied).is_some())
     }
 
     /// Takes out what the leader has not confirmed yet: this replica follows nobody any more.
@@ -221,9 +256,11 @@ impl FollowerReads {
         self.take(|pending| matches!(pending.stage, Stage::Gathering | Stage::Asked(_)))
     }
 
-    /// Takes out what has waited for so long that the leader may as well answer it.
-    pub fn take_aged(&mut self) -> Vec<ReadBatch> {
-        self.take(|pending| pending.age_ticks >= PATIENCE_TICKS)
+    /// Takes out what has waited for so long that the leader may as well answer it. What waits
+    /// only for its turn stays: the leader is to be spared it.
+    pub fn take_aged(&mut self, applied: Index) -> Vec<ReadBatch> {
+        let is_aged = |pending: &Pending| pending.age_ticks >= PATIENCE_TICKS;
+        self.take(|pending| is_aged(pending) && pending.reached(applied).is_none())
     }
 
     /// Takes everything out.
@@ -348,14 +385,53 @@ mod tests {
         let asked = reads.ask().expect("a question");
         reads.confirm(asked, point(5, 70));
         for applied in 5..5 + u64::from(PATIENCE_TICKS) {
-            assert!(reads.take_aged().is_empty());
+            assert!(reads.take_aged(Index(applied)).is_empty());
             let tried = reads.next_runnable(Index(applied), Millis(60)).expect("it may run");
             assert_eq!(tried.running, Millis(70));
             reads.push_due(&parcel(1), &tried);
             assert_eq!(runnable(&mut reads, applied, 60), []);
             reads.tick();
         }
-        assert_eq!(reads.take_aged().len(), 1, "to be tried does not make it younger");
+        assert_eq!(reads.take_aged(Index(99)).len(), 1, "to be tried does not make it younger");
+    }
+
+    #[test]
+    fn what_a_turn_leaves_comes_behind_what_was_due_and_before_all_else() {
+        let mut reads = FollowerReads::new(LIFE);
+        for sequences in [1..4, 4..5] {
+            sequences.for_each(|sequence| reads.push(&parcel(sequence)));
+            let asked = reads.ask().expect("a question");
+            reads.confirm(asked, point(5, 70));
+        }
+        let tried = reads.next_runnable(Index(5), Millis(60)).expect("it may run");
+        reads.push_due(&parcel(1), &tried);
+        reads.put_back(tried, 2);
+        assert!(reads.has_reached(Index(5)) && !reads.has_reached(Index(4)));
+        assert_eq!(runnable(&mut reads, 6, 70), [1, 3, 4].map(|sequence| parcel(sequence).origin));
+    }
+
+    #[test]
+    fn a_read_that_was_due_is_recalled_before_those_that_came_later() {
+        let mut reads = FollowerReads::new(LIFE);
+        reads.push(&parcel(1));
+        let asked = reads.ask().expect("a question");
+        reads.push(&parcel(3));
+        reads.confirm(asked, point(5, 70));
+        let tried = reads.next_runnable(Index(5), Millis(60)).expect("it may run");
+        reads.push_due(&parcel(1), &tried);
+        let recalled: Vec<_> = reads.recall(1).iter().map(|parcel| parcel.origin).collect();
+        assert_eq!(recalled, [parcel(1).origin, parcel(3).origin]);
+    }
+
+    #[test]
+    fn reads_that_wait_only_for_their_turn_are_not_left_to_the_leader() {
+        let mut reads = FollowerReads::new(LIFE);
+        reads.push(&parcel(1));
+        let asked = reads.ask().expect("a question");
+        reads.confirm(asked, point(5, 0));
+        (0..PATIENCE_TICKS).for_each(|_| _ = reads.tick());
+        assert!(reads.take_aged(Index(5)).is_empty());
+        assert_eq!(reads.take_aged(Index(4)).len(), 1);
     }
 
     #[test]

@@ -131,6 +131,13 @@ impl ReadBatch {
         taken
     }
 
+    /// Takes so many out at the front.
+    pub fn forget_first(&mut self, count: usize) {
+        let Some(Item { end, .. }) = self.items.drain(..count).next_back() else { return };
+        self.bytes.drain(..end as usize);
+        self.items.iter_mut().for_each(|item| item.end -= end);
+    }
+
     fn clear(&mut self) {
         self.bytes.clear();
         self.items.clear();
@@ -385,11 +392,9 @@ impl Reads {
 
     /// Puts the batch that was taken out last back where it was, but for so many that have run.
     pub fn put_back(&mut self, runnable: Runnable, done: usize) {
-        let Runnable { batch: whole, barred_by, place, stage, not_before } = runnable;
-        let mut batch = self.spares.pop().unwrap_or_default();
-        whole.iter().skip(done).for_each(|parcel| batch.push(&parcel));
+        let Runnable { mut batch, barred_by, place, stage, not_before } = runnable;
+        batch.forget_first(done);
         self.pending.insert(place, Pending { stage, not_before, barred_by, batch });
-        self.recycle(whole);
     }
 
     /// Keeps a batch's memory for the next.

@@ -79,6 +79,7 @@ pub use self::retention::SpareLogBytes;
 use self::timekeeping::Timekeeping;
 use self::touching::TOUCHES_PER_TICK;
 use super::follower_reads::FollowerReads;
+use super::held_keys::HeldKeys;
 use super::journal::Journal;
 use super::lease::Lease;
 use super::reads::{ReadBatch, Reads};
@@ -179,6 +180,7 @@ pub struct Replica {
     reads: Reads,
     lease: Lease,
     follower_reads: FollowerReads,
+    held_keys: HeldKeys,
     /// Questions of followers that wait for this leader's answer.
     questions: Vec<Asked>,
     /// Whether what is persisted must reach a disk first. In memory it is there at once.
@@ -382,6 +384,7 @@ impl Replica {
             reads: Reads::new(attempts.next()),
             lease: Lease::new(config),
             follower_reads: FollowerReads::new(attempts.next()),
+            held_keys: HeldKeys::default(),
             questions: Vec::new(),
             awaits_disk: config.durability == Durability::Fsync,
             unpersisted: 0,
@@ -703,14 +706,15 @@ impl Replica {
             } else {
                 self.apply(now, courier);
             }
-            let has_reads_left = self.run_reads(now, courier);
-            self.run_follower_reads(courier);
+            let has_reads_left = self.run_reads(now, courier) | self.run_follower_reads(courier);
             self.note_office(courier);
             if !has_more || !self.has_to_go_on() {
                 // What could not be proposed in this pass waits for whatever has kept it back.
                 let is_released = was_paced && !self.is_paced();
                 let is_news = is_released || !wanted_stamp && self.reads.wants_stamp();
-                return has_reads_left || self.has_to_apply() || is_news && self.has_to_propose();
+                let waits_busily = defect::is(Defect::TurnsInVain) && !self.proposed.is_empty();
+                let has_work_left = has_reads_left || self.has_to_apply() || waits_busily;
+                return has_work_left || is_news && self.has_to_propose();
             }
         }
         true

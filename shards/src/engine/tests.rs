@@ -18,7 +18,7 @@ use crate::placement::Placement;
 use crate::raft_log::EntryRef;
 use crate::reply::{Status, Token};
 use crate::reply_item::ReplyItem;
-use crate::request::RequestBatch;
+use crate::request::{ReadFrom, RequestBatch};
 use crate::strings::{PartQuestion, Sought};
 use crate::transaction::{read_together, together};
 use crate::wal::Recovered;
@@ -481,16 +481,18 @@ fn end_turn(engine: &mut Core, now: Now) -> Vec<OutFrame> {
     outputs.frames
 }
 
-/// Lets three cores of as many nodes work until none has anything to say.
-fn settle(engines: &mut [Core], now: Now) {
+/// Lets three cores of as many nodes work until none has anything to say. Returns the sequence
+/// numbers of the requests that their turns have answered, in that order.
+fn settle(engines: &mut [Core], now: Now) -> Vec<u32> {
+    let mut outputs = Outputs::default();
     loop {
         let mut frames = Vec::new();
         for engine in engines.iter_mut() {
-            let from = engine.own;
-            frames.extend(end_turn(engine, now).into_iter().map(|frame| (from, frame)));
+            engine.step(now, Input::EndOfTurn, &mut outputs);
+            frames.extend(outputs.frames.drain(..).map(|frame| (engine.own, frame)));
         }
         if frames.is_empty() {
-            return;
+            return outputs.replies.headers.iter().map(|reply| reply.token.sequence).collect();
         }
         for (from, frame) in frames {
             let to = &mut engines[usize::from(frame.to.node.0) - 1];
@@ -561,6 +563,45 @@ fn a_read_of_many_keys_that_expire_one_after_the_other_waits_for_one_stamp() {
     let statuses: Vec<_> =
         outputs[leader].replies.headers.iter().map(|reply| reply.status).collect();
     assert_eq!(statuses, [Status::Ok]);
+}
+
+#[test]
+fn a_read_of_several_keys_that_waits_for_one_is_overtaken_by_no_read_of_another() {
+    for read_from in [ReadFrom::Leader, ReadFrom::Replica] {
+        let (mut engines, leader, mut now) = three_cores();
+        let asked = if read_from == ReadFrom::Leader { leader } else { (leader + 1) % 3 };
+        let mut batch = RequestBatch::default();
+        let mortal = Command { key: b"mortal", ..set(b"value", Expiry::In(Millis(1))) };
+        batch.push(ShardId(0), Token::default(), false, &mortal);
+        engines[leader].step(now, Input::Requests(&mut batch), &mut Outputs::default());
+        settle(&mut engines, now);
+        (now.monotonic.0, now.wall.0) = (now.monotonic.0 + 2_000_000, now.wall.0 + 2);
+
+        batch.clear();
+        let reads = [&["mortal", "a"][..], &["a"], &["b"], &["a", "c"], &["c"], &["b", "d"]];
+        for (sequence, keys) in (0..).zip(reads) {
+            let get = |key: &'static str| Command {
+                key: key.as_bytes(),
+                operation: Operation::Get { peek: true },
+            };
+            let mut commands = Vec::new();
+            keys.iter().for_each(|key| get(key).encode(&mut commands));
+            let command = match keys {
+                [key] => get(key),
+                _ => Command { key: b"", operation: read_together(&commands).expect("reads") },
+            };
+            let token = Token { sequence, ..Token::default() };
+            batch.push_read(ShardId(0), token, false, read_from, &command);
+        }
+        engines[asked].step(now, Input::Requests(&mut batch), &mut Outputs::default());
+        let mut answered = Vec::new();
+        // A follower hears with a heartbeat that the newer stamp is committed.
+        for _ in 0..4 {
+            answered.extend(settle(&mut engines, now));
+            now.monotonic.0 += config().tick.0;
+        }
+        assert_eq!(answered, [2, 5, 0, 1, 3, 4], "{read_from:?}");
+    }
 }
 
 #[test]

@@ -24,13 +24,14 @@ use super::policy::ActivePolicy;
 use super::stages::Part;
 use super::table::KeyHash;
 use super::{
-    Answer, DEADLINE_MAX, Lookup, Outcome, ReadOutcome, SHARD_BYTES_MAX, Store, accounted_bytes,
-    point, time_left,
+    Ahead, Answer, DEADLINE_MAX, Lookup, Outcome, ReadOutcome, SHARD_BYTES_MAX, Store,
+    WARM_COMMANDS_MAX, accounted_bytes, point, time_left,
 };
 use crate::collections::{Kind, answer_bytes};
 use crate::command::{
     Command, End, ExpireCondition, Expiry, Operation, SetCondition, VALUE_BYTES_MAX,
 };
+use crate::entry::Keys;
 use crate::ids::{Millis, Version};
 use crate::reply::Status;
 use crate::strings::Question;
@@ -207,7 +208,12 @@ impl Store {
         let mut answers = Answers::default();
         let mut written = Address::NONE;
         let mut version = first;
+        let mut warmed = first;
         while let Ok((command, length)) = Command::decode(encoded) {
+            if version >= warmed && length < encoded.len() {
+                self.warm_writes(Keys::of(encoded));
+                warmed = Version(version.0 + WARM_COMMANDS_MAX as u64);
+            }
             encoded = &encoded[length..];
             if !searches.admit(self, &command) {
                 answers.push(&Outcome::bare(Status::Overloaded), answer);
@@ -245,12 +251,14 @@ impl Store {
     }
 
     /// Runs the reads of a transaction, unless one of their keys is due.
-    #[cold]
+    #[inline(never)]
     pub(super) fn read_together(&mut self, encoded: &[u8], running: Millis) -> ReadOutcome<'_> {
         let mut looked_at = 0;
+        let keys = Keys::of(encoded);
+        let mut ahead = Ahead::new(keys.clone(), keys.take(2).count());
         for command in transaction::each(encoded) {
             looked_at += LOOKUP_BYTES;
-            let Some(entry) = self.find(self.hash(command.key), command.key) else { continue };
+            let Some(entry) = self.find_again(ahead.next_read(self), command.key) else { continue };
             if (self.stamp.0 + 1..=running.0).contains(&self.entries.deadline(entry)) {
                 return ReadOutcome::Due;
             }

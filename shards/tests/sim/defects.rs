@@ -30,7 +30,7 @@ enum Play {
     Seeds(fn(Options) -> Options),
 }
 
-const DEFECTS: [(Defect, Play); 34] = [
+const DEFECTS: [(Defect, Play); 35] = [
     (Defect::ReusedReadContext, Play::Scenario(scenarios::LATE_CONFIRMATIONS)),
     (Defect::LeaseOfRaftRs, Play::Scenario(scenarios::PAUSED_LEADER)),
     (Defect::LeaseAfterTimeoutNow, Play::Scenario(scenarios::READ_AFTER_HANDING_OVER)),
@@ -65,6 +65,7 @@ const DEFECTS: [(Defect, Play); 34] = [
     (Defect::RidersOvertakeReads, Play::Scenario(read_order::RIDER_BEHIND_A_ROUND)),
     (Defect::DueReadsOvertaken, Play::Scenario(read_order::DUE_AND_WRITTEN_AGAIN)),
     (Defect::HeavyWritesOvertaken, Play::Seeds(with_narrow_windows)),
+    (Defect::TurnsInVain, Play::Seeds(crashing)),
 ];
 
 /// Without any reason for a key to vanish.

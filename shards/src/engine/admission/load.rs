@@ -3,10 +3,12 @@
 //! There are three to each leader, since what holds up one kind need not hold up another: a slow
 //! disk is nothing to reads, and a short write should not stand in line behind megabytes.
 
-use crate::command::{Command, Operation, is_encoded_part, is_encoded_transaction};
+use crate::command::{
+    Command, Operation, has_encoded_commands, is_encoded_part, is_encoded_transaction,
+};
 use crate::ids::Version;
 use crate::request::{ReadFrom, Request};
-use crate::transaction::{CLAIM, RELEASE};
+use crate::transaction::{self, CLAIM, RELEASE};
 
 /// A write is heavy if so many of its kind fill the least window (2 KiB).
 const HEAVY_WRITES_MAX: usize = 512;
@@ -102,7 +104,7 @@ impl Scale {
             whole(kind, if is_counted { command_bytes + besides_bytes } else { 0 })
         };
         if request.is_read {
-            let answer_bytes = self.window_bytes / READS_MAX;
+            let answer_bytes = self.window_bytes / READS_MAX * keys_of(encoded).min(READS_MAX);
             return match (request.read_from, request.ordered) {
                 (ReadFrom::Leader, false) => light(Kind::Read, answer_bytes),
                 (ReadFrom::Leader | ReadFrom::Replica, true) => light(Kind::Light, answer_bytes),
@@ -125,5 +127,13 @@ impl Scale {
             None if bytes > 0 => heavy,
             None => light(Kind::Light, self.window_bytes / LIGHT_WRITES_MAX),
         }
+    }
+}
+
+/// For how many reads an encoded one counts.
+fn keys_of(encoded: &[u8]) -> usize {
+    match has_encoded_commands(encoded).then(|| Command::decode(encoded)) {
+        Some(Ok((command, _))) => transaction::count(command.value()),
+        _ => 1,
     }
 }

@@ -91,6 +91,7 @@ impl Replica {
     /// Applies the first entry of the backlog.
     fn apply_next(&mut self, now: Now, courier: &mut Courier<'_>) -> Result<(), String> {
         let index = Index(self.applied.0.0 + 1);
+        self.held_keys.release();
         let removed = self.store.expired() + self.store.evicted();
         let rewritten = self.store.rewritten_bytes();
         let found = self.log.clone().with_entry(index, |entry| {
@@ -375,7 +376,7 @@ impl Replica {
         if !courier.work.may_read(&command.operation) {
             return courier.fail(self.shard, view, &[parcel.origin], Status::Overloaded);
         }
-        match self.store.read_with(lookup, command, running) {
+        match self.held_keys.read(&mut self.store, lookup, command, running) {
             ReadOutcome::Done(outcome) => {
                 courier.deliver(self.shard, view, parcel.origin, &outcome, &command.operation);
             }

@@ -8,9 +8,9 @@
 use raft::StateRole;
 
 use super::{GATHERED_BYTES_MAX, Replica};
-use crate::command::Command;
+use crate::command::{Command, is_encoded_question};
 use crate::contract::{Lane, Now};
-use crate::engine::follower_reads::ReadPoint;
+use crate::engine::follower_reads::{ReadPoint, Runnable};
 use crate::engine::frames::{Answer, Question};
 use crate::engine::reads::ReadBatch;
 use crate::engine::{Courier, Parcel};
@@ -132,7 +132,7 @@ impl Replica {
         if let Some(attempt) = self.follower_reads.tick() {
             self.send_question(attempt, courier);
         }
-        for batch in self.follower_reads.take_aged() {
+        for batch in self.follower_reads.take_aged(self.applied.0) {
             self.leave_to_leader(&batch, courier);
         }
     }
@@ -172,46 +172,55 @@ impl Replica {
         }
     }
 
-    /// Runs the reads whose point is applied.
-    pub(super) fn run_follower_reads(&mut self, courier: &mut Courier<'_>) {
+    /// Runs the reads whose point is applied. Returns whether it has left some to the next turn.
+    pub(super) fn run_follower_reads(&mut self, courier: &mut Courier<'_>) -> bool {
         if self.follower_reads.is_empty() {
-            return;
+            return false;
         }
         for batch in self.follower_reads.take_refused() {
             self.leave_to_leader(&batch, courier);
         }
-        let view = self.view();
-        loop {
-            let stamp = self.store.stamp();
-            let Some(runnable) = self.follower_reads.next_runnable(self.applied.0, stamp) else {
-                return;
-            };
-            let mut ahead = runnable.batch.ahead();
-            for parcel in runnable.batch.iter() {
-                let lookup = ahead.next_read(&self.store);
-                let Ok((command, _)) = Command::decode(parcel.command) else {
-                    courier.fail(self.shard, view, &[parcel.origin], Status::Invalid);
-                    continue;
-                };
-                if !courier.work.may_read(&command.operation) {
-                    courier.fail(self.shard, view, &[parcel.origin], Status::Overloaded);
-                    continue;
-                }
-                match self.store.read_with(lookup, &command, runnable.running) {
-                    ReadOutcome::Done(outcome) => {
-                        courier.counts.follower += 1;
-                        courier.deliver(
-                            self.shard,
-                            view,
-                            parcel.origin,
-                            &outcome,
-                            &command.operation,
-                        );
-                    }
-                    ReadOutcome::Due => self.follower_reads.push_due(&parcel, &runnable),
-                }
+        let (applied, stamp) = (self.applied.0, self.store.stamp());
+        while let Some(runnable) = self.follower_reads.next_runnable(applied, stamp) {
+            let done = self.run_as_follower(&runnable, courier);
+            let ends_turn = !runnable.was_due() && courier.work.has_answered_enough();
+            if done < runnable.batch.len() {
+                self.follower_reads.put_back(runnable, done);
+            }
+            if ends_turn {
+                return self.follower_reads.has_reached(applied);
             }
         }
+        false
+    }
+
+    /// Runs reads until the turn has answered with enough elements. Returns how many have run.
+    fn run_as_follower(&mut self, reads: &Runnable, courier: &mut Courier<'_>) -> usize {
+        let (shard, view) = (self.shard, self.view());
+        let mut ahead = reads.batch.ahead();
+        for (number, parcel) in reads.batch.iter().enumerate() {
+            let lookup = ahead.next_read(&self.store);
+            let Ok((command, _)) = Command::decode(parcel.command) else {
+                courier.fail(shard, view, &[parcel.origin], Status::Invalid);
+                continue;
+            };
+            if !courier.work.may_read(&command.operation) {
+                courier.fail(shard, view, &[parcel.origin], Status::Overloaded);
+                continue;
+            }
+            match self.held_keys.read(&mut self.store, lookup, &command, reads.running) {
+                ReadOutcome::Done(outcome) => {
+                    courier.counts.follower += 1;
+                    courier.deliver(shard, view, parcel.origin, &outcome, &command.operation);
+                }
+                ReadOutcome::Due => self.follower_reads.push_due(&parcel, reads),
+            }
+            let may_end = is_encoded_question(parcel.command) && !reads.was_due();
+            if may_end && courier.work.has_answered_enough() {
+                return number + 1;
+            }
+        }
+        reads.batch.len()
     }
 
     /// Takes a follower's question. Of each follower only the latest counts that no round was sent

@@ -117,6 +117,7 @@ impl Replica {
         self.clock.restore(self.store.stamp(), now);
         self.timekeeping.grew_at = now;
         self.formation = Some(staged.formation);
+        self.held_keys.release();
         self.applied = (index, term);
         // raft-rs counts a snapshot as applied only when it is told so, and takes the word for it
         // only when the snapshot is durable. A campaign before that would look for entries that

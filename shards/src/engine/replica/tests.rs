@@ -2,11 +2,14 @@
 
 use bytes::Bytes;
 use raft::StateRole;
-use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message, MessageType};
+use raft::eraftpb::{
+    ConfChange, ConfChangeType, ConfState, Entry, EntryType, Message, MessageType,
+};
 
 use super::{GATHERED_BYTES_MAX, Replica, SnapshotUse};
 use crate::command::{Command, Expiry, Operation, SetCondition};
 use crate::contract::{CoreConfig, Durability, Finding, Now};
+use crate::engine::follower_reads::ReadPoint;
 use crate::engine::journal::{Journal, Waiting};
 use crate::engine::outbox::Outbox;
 use crate::engine::transfers::{Arrived, Transfers};
@@ -14,7 +17,7 @@ use crate::engine::work::Work;
 use crate::engine::{Courier, Origin, Parcel};
 use crate::entry::EntryBuilder;
 use crate::ids::{
-    Address, CoreIndex, Formation, Millis, Nanos, NodeId, ReplicaId, ShardId, Version,
+    Address, CoreIndex, Formation, Index, Millis, Nanos, NodeId, ReplicaId, ShardId, Term, Version,
 };
 use crate::reply::{Replies, Status, Token};
 use crate::store::{Opening, SnapshotProgress, Store, StoreSettings};
@@ -108,6 +111,84 @@ fn a_damaged_replica_by_itself_keeps_its_log_only_if_that_is_sound() {
     assert!(replica.begin_checkpoint().is_none());
     replica.resume_quarantine(Nanos(2), true);
     assert!(replica.begin_checkpoint().is_some_and(|head| head.is_damaged));
+}
+
+/// The head of such a checkpoint says that it is damaged, whatever was found.
+#[test]
+fn a_replica_whose_log_has_only_a_checkpoint_of_its_quarantine_goes_on_writing_them() {
+    let mut replica = member();
+    let finding = Finding::Forgotten { last: Index(1), acknowledged: Index(2) };
+    with_courier(|courier| _ = replica.quarantine(Nanos(1), finding, courier));
+    assert!(replica.begin_checkpoint().is_some_and(|head| head.is_damaged));
+    let progress = replica.snapshot_chunk(SnapshotUse::Checkpoint, &mut Vec::new(), 1 << 20);
+    assert_eq!(progress, SnapshotProgress::Done);
+    replica.log.set_conf_state(ConfState { voters: vec![id(1).0], ..ConfState::default() });
+    assert!(!replica.withholds() && replica.begin_checkpoint().is_some());
+}
+
+#[test]
+fn a_follower_answers_reads_of_many_elements_in_several_turns_and_in_their_order() {
+    use crate::collections::{Action, Call, Kind, push_element};
+    let (mut replica, mut journal) = (member(), journal_in_memory());
+    let (mut push, mut all, mut read) = (Vec::new(), Vec::new(), Vec::new());
+    Call::new(Kind::List, Action::Push).encode(&mut push);
+    (0..5_000).for_each(|_| push_element(&mut push, b"an element"));
+    let write = Command { key: b"key", operation: Operation::Change { call: &push } };
+    replica.store.apply(Version(1), &write, crate::store::Answer::Unwanted);
+    Call::new(Kind::List, Action::All).encode(&mut all);
+    Command { key: b"key", operation: Operation::Ask { call: &all, peek: true } }.encode(&mut read);
+    for sequence in 0..600 {
+        let origin = Origin::Local(Token { sequence, ..Token::default() });
+        let (command, deadline) = (&read[..], Nanos(9));
+        let parcel = Parcel { origin, ordered: false, is_read: true, command, deadline };
+        assert_eq!(replica.submit_as_follower(&parcel), Ok(()));
+    }
+    let asked = replica.follower_reads.ask().expect("a question");
+    let point = ReadPoint { index: replica.applied.0, term: Term(1), running: Millis(0) };
+    replica.follower_reads.confirm(asked, point);
+    let (mut answered, mut has_more) = (Vec::new(), true);
+    while has_more {
+        with_courier(|courier| {
+            has_more = replica.end_turn(now(), &mut journal, courier);
+            let replies = &courier.replies.headers;
+            assert!((1..100).contains(&replies.len()), "{} replies in a turn", replies.len());
+            answered.extend(replies.iter().map(|reply| (reply.token.sequence, reply.number)));
+        });
+    }
+    assert_eq!(answered, (0..600).map(|sequence| (sequence, 5_000)).collect::<Vec<_>>());
+}
+
+/// Only a tick ends the rest, and as a leader it would heed no claim until then.
+#[test]
+fn a_follower_that_rests_from_claims_is_not_calm() {
+    let mut replica = leader();
+    let operation = Operation::Transaction { commands: &without_effect() };
+    let (origin, deadline) = (Origin::Local(Token::default()), Nanos(2));
+    for key in [CLAIM, b"key"] {
+        let entry = EntryBuilder::with_long(&Command { key, operation });
+        assert_eq!(replica.submit_long(entry, origin, false, deadline), Ok(()));
+        replica.propose_gathered(now());
+    }
+    replica.claims.tick(Nanos(1), replica.gathered.front());
+
+    let (mut follower, mut journal) = (member(), journal_in_memory());
+    let heartbeat =
+        Message { entries: Vec::new(), commit: 1, ..message(MessageType::MsgHeartbeat, 1) };
+    let mut is_calm_behind_ticks = |follower: &mut Replica, monotonic| {
+        for _ in 0..50 {
+            with_courier(|courier| {
+                courier.work.begin_turn(&mut Vec::new());
+                follower.tick(Now { monotonic, ..now() }, &[], courier);
+                follower.tick_arrears(super::ArrearsLimit::default());
+                assert!(hear(follower, heartbeat.clone()));
+                follower.end_turn(now(), &mut journal, courier);
+            });
+        }
+        follower.calm(10).is_some()
+    };
+    follower.claims = replica.claims;
+    assert!(!is_calm_behind_ticks(&mut follower, Nanos(2)));
+    assert!(is_calm_behind_ticks(&mut follower, Nanos(1_000_000_000)));
 }
 
 #[test]
