@@ -6,6 +6,7 @@ use shards::command::{Command, ExpireCondition, Expiry, Operation};
 use shards::ids::{Millis, Version};
 
 use crate::commands::render::Shape;
+use crate::commands::several_keys::Summary;
 use crate::commands::{Execution, errors};
 use crate::session::replies::Aggregate;
 
@@ -17,7 +18,7 @@ fn count(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>, operation:
     }
     if execution.check_keys(keys.iter()) {
         let commands = keys.iter().map(|key| Command { key, operation });
-        execution.request_parts(Shape::Number, Aggregate::CountOk, commands);
+        execution.request_each(Summary::Count, commands);
     }
 }
 

@@ -30,6 +30,7 @@ mod scan;
 pub mod scripts;
 mod server;
 mod server_info;
+mod several_keys;
 mod streams;
 mod string_parts;
 mod strings;
@@ -385,23 +386,6 @@ impl Execution<'_, '_> {
         if let Some(shard) = self.route(key) {
             self.request(shape, shard, key, operation);
         }
-    }
-
-    /// Sends one request per item, and combines the outcomes. The keys were checked.
-    fn request_parts<'k>(
-        &mut self,
-        shape: Shape,
-        aggregate: Aggregate,
-        commands: impl Iterator<Item = Command<'k>>,
-    ) {
-        let context = self.reply_context(shape);
-        let replies = &mut self.connection.replies;
-        replies.begin_parts(context, aggregate, b"");
-        for command in commands {
-            let shard = self.context.cluster.shard_of_key(command.key);
-            replies.part(shard, &command, self.context.requests);
-        }
-        replies.end_parts(self.context.buffers);
     }
 
     /// Sends `operation` to every shard that this port speaks for: all of them, or those this

@@ -9,6 +9,7 @@ use shards::transaction::answers;
 
 use crate::commands::collections::Form;
 use crate::commands::errors;
+use crate::commands::several_keys::Summary;
 
 /// What a reply looks like where the command succeeds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -36,6 +37,8 @@ pub enum Shape {
     Collected(Form),
     /// What comes of moving an element of a collection: the answer to a transaction.
     Moved(Form),
+    /// What comes of doing the same with several keys of a slot: the answer to a transaction, too.
+    Together(Summary),
     /// 1, or 0 where a condition did not hold or the key is absent.
     OneOrZero,
     /// The same, but that an absent key is an error.
@@ -108,6 +111,7 @@ impl RespReply {
                     None => encode::error(out, errors::of_status(Status::Invalid).as_bytes()),
                 }
             }
+            (Shape::Together(summary), Ok) => summary.render(self, value.unwrap_or_default(), out),
             (Shape::StringOrNil, Ok) if kind.is_some() => encode::nil(out, self.version),
             (Shape::Value | Shape::Length, Ok) if kind.is_some() => {
                 encode::error(out, errors::WRONG_KIND.as_bytes());

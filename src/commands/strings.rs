@@ -8,8 +8,8 @@ use shards::reply::Status;
 
 use crate::commands::collections::parse_float;
 use crate::commands::render::Shape;
+use crate::commands::several_keys::Summary;
 use crate::commands::{Execution, errors, memcached_text};
-use crate::session::replies::Aggregate;
 
 const ANY_VERSION: Version = Version(0);
 
@@ -254,7 +254,7 @@ pub(super) fn get_many(execution: &mut Execution<'_, '_>, arguments: Arguments<'
     if execution.check_keys(keys.iter()) {
         let peek = execution.connection.replies.is_peeking();
         let commands = keys.iter().map(|key| Command { key, operation: Operation::Get { peek } });
-        execution.request_parts(Shape::StringOrNil, Aggregate::Array, commands);
+        execution.request_each(Summary::Strings, commands);
     }
 }
 
@@ -273,7 +273,7 @@ pub(super) fn set_many(execution: &mut Execution<'_, '_>, arguments: Arguments<'
     }
     let commands =
         keys.zip(values).map(|(key, value)| Command { key, operation: plain_set(value) });
-    execution.request_parts(Shape::Ok, Aggregate::AllOk, commands);
+    execution.request_each(Summary::AllOk, commands);
 }
 
 /// STRLEN key

@@ -9,6 +9,7 @@ mod images;
 mod pubsub;
 mod scan;
 mod scripts;
+mod several_keys;
 mod streams;
 mod taking;
 mod transactions;

@@ -800,7 +800,7 @@ fn a_request_for_more_than_a_turn_hands_out_is_not_told_to_try_again() {
     let node = Plan::single().start(1);
     let mut stream = node.connect();
     exchange(&mut stream, &set("k", &"v".repeat(1 << 20)), b"+OK\r\n");
-    let request = format!("*{}\r\n$4\r\nMGET\r\n{}", TIMES + 1, "$1\r\nk\r\n".repeat(TIMES));
+    let request = format!("MGET elsewhere{}\r\n", " k".repeat(TIMES));
     exchange(&mut stream, request.as_bytes(), b"-ERR too much ");
 }
 

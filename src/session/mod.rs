@@ -175,7 +175,7 @@ impl Session {
     ) {
         let connection = &mut self.connection;
         if let Some(transaction) = &mut connection.transaction {
-            transaction.absent.note_reply(reply);
+            transaction.absent.note_reply(reply, replies.value(reply));
         }
         if !connection.reply_to_errand(reply, replies.value(reply), buffers)
             && !connection.reply_to_commit(reply, replies.value(reply), buffers)

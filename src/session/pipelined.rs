@@ -61,7 +61,6 @@ impl Pipelined {
     /// Whether another request may be taken.
     pub fn has_room(&self) -> bool {
         self.message_bytes + self.answer_bytes < KEPT_BYTES_MAX
-            && self.commits.back().is_none_or(|commit| !commit.may_be_overtaken())
     }
 
     fn place_of(&self, sequence: u32) -> Option<usize> {

@@ -36,6 +36,32 @@ fn clients(
     (0..CLIENTS).map(start).collect()
 }
 
+/// Values so long that each would be an entry of its own, and a frame.
+#[test]
+fn nobody_sees_a_part_of_a_command_on_keys_of_one_slot() {
+    let cluster = Cluster::start(Shape::default());
+    let looks = Arc::new(AtomicU32::new(0));
+    let working = clients(&cluster, move |client, node| {
+        let mut connection = Resp::connect(node).expect("a node");
+        let ([a, b, c], value) = ([b"{k}a", b"{k}b", b"{k}c"], &vec![client as u8; 400_000]);
+        while looks.load(Ordering::Relaxed) < 300 {
+            if client < 2 {
+                connection.call(&[b"MSET", a, value, b, value, c, value]).expect("an answer");
+                connection.call(&[b"DEL", a, b, c]).expect("an answer");
+                continue;
+            }
+            let found = connection.call(&[b"EXISTS", a, b, c]).expect("an answer");
+            let values = connection.call(&[b"MGET", a, b, c]).expect("an answer");
+            let is_whole = !matches!(found, Value::Integer(1 | 2))
+                && !matches!(values, Value::Array(all) if all.iter().any(|one| *one != all[0]));
+            // The writers end with whoever has seen enough.
+            looks.fetch_add(if is_whole { 1 } else { 300 }, Ordering::Relaxed);
+            assert!(is_whole, "a part of a write was seen");
+        }
+    });
+    working.into_iter().for_each(|client| client.join().expect("a client that saw no part"));
+}
+
 #[test]
 fn locks_and_limits_by_script_hold_under_contention() {
     let cluster = Cluster::start(Shape::default());
@@ -117,6 +143,7 @@ fn a_transaction_fails_if_its_client_has_seen_a_watched_key_that_came_and_went()
             ("ZRANGE jobs 0 0", false),
             ("EXISTS {jobs}other", true),
             ("EXISTS {jobs}other jobs", false),
+            ("MGET {jobs}other {jobs}none", true),
             ("ZSCORE jobs only", false),
         ] {
             assert!(worker.command("WATCH jobs").is_ok());

@@ -227,7 +227,7 @@ fn a_transaction_that_only_reads_is_a_read() {
     assert_eq!(is_read(&rig), [true; 3]);
     assert!(text(&rig.exchange(b"")).ends_with("*3\r\n$1\r\n1\r\n:-1\r\n$-1\r\n$1\r\n2\r\n"));
     rig.feed(b"MULTI\r\nGET {k}a\r\nGET {k}b\r\nEXEC\r\nGET {k}b\r\n");
-    assert_eq!(is_read(&rig), [true], "the last would overtake it while the other key is due");
+    assert_eq!(is_read(&rig), [true; 2], "the connection goes on behind a read of several keys");
     assert!(text(&rig.exchange(b"")).ends_with("*2\r\n$1\r\n1\r\n$1\r\n2\r\n$1\r\n2\r\n"));
     rig.command("WATCH {k}a");
     rig.feed(b"MULTI\r\nGET {k}b\r\nEXEC\r\n");

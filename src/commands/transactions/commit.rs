@@ -4,8 +4,7 @@
 //! Each part is one request, and keeps its place among the others of its shard as every request
 //! does.
 //!
-//! Where all commands read, so do the parts, and no log is written. A read of several keys can be
-//! overtaken while one of them is due, so nothing is sent behind such a part before its answer.
+//! Where all commands read, so do the parts, and no log is written.
 
 use std::collections::BTreeMap;
 
@@ -64,13 +63,6 @@ impl Parts {
     fn only_read(&self) -> bool {
         self.encoded().flat_map(each).all(|command| command.operation.is_read())
     }
-
-    fn has_one_with_several_keys(&self) -> bool {
-        self.encoded().any(|commands| {
-            let mut keys = each(commands).map(|command| command.key);
-            keys.next().is_some_and(|first| keys.any(|key| key != first))
-        })
-    }
 }
 
 /// Sends the sound `parts` of a transaction of so many commands, which have run `aside`.
@@ -105,7 +97,6 @@ pub(super) fn begin(
     let commit = Commit {
         sequence,
         is_write,
-        may_be_overtaken: !is_write && parts.has_one_with_several_keys(),
         unanswered: parts.0.len(),
         parts: parts.0.into_iter().map(|(shard, (_, tokens))| (shard, tokens)).collect(),
         calls,
@@ -125,7 +116,6 @@ pub(super) fn begin(
 pub struct Commit {
     sequence: u32,
     is_write: bool,
-    may_be_overtaken: bool,
     /// The shards, and for each whose answers there are, in order.
     parts: Vec<(ShardId, Vec<Token>)>,
     unanswered: usize,
@@ -149,11 +139,6 @@ impl Commit {
     /// The number of its slot in the reply queue.
     pub fn sequence(&self) -> u32 {
         self.sequence
-    }
-
-    /// Whether what follows it has to wait for its end.
-    pub fn may_be_overtaken(&self) -> bool {
-        self.may_be_overtaken
     }
 
     /// What the messages take that it has yet to publish, in bytes.

@@ -8,7 +8,7 @@
 //!
 //! Reads of whole strings are none of them: they come in parts (`long_reads`).
 
-use proto::limits::OUTPUT_HIGH_WATER_BYTES;
+use proto::limits::{OUTPUT_HIGH_WATER_BYTES, REQUESTS_IN_FLIGHT_MAX};
 use shards::collections::Call;
 use shards::command::Operation;
 use shards::strings::Question;
@@ -19,6 +19,8 @@ const QUESTIONS_AT_FIRST: u16 = 8;
 /// Most that may be under way, however short the last answers were: the next ones may all look at
 /// megabytes, in one turn.
 pub const QUESTIONS_MAX: usize = 128;
+/// Keys of MGET and its kin that count for one: as many are under way as if each were a request.
+const KEYS_PER_QUESTION: usize = REQUESTS_IN_FLIGHT_MAX / QUESTIONS_MAX;
 /// What a question counts for that looks at a whole list, however long that is.
 const SEARCH_WEIGHT: u16 = QUESTIONS_MAX as u16 / 4;
 /// What a delivery of a stream's entries counts for. It cannot be refused once it is answered, and
@@ -48,8 +50,10 @@ pub(super) fn weight_of(operation: &Operation<'_>, value_bytes_max: usize) -> u1
         Operation::Ask { call, .. } if Call::passes_by_all(call) => SEARCH_WEIGHT,
         Operation::Change { call } if Call::is_laborious(call) => DELIVERY_WEIGHT,
         Operation::Change { call } => u16::from(Call::takes_elements(call)),
+        Operation::Transaction { commands } | Operation::ReadTransaction { commands } => {
+            transaction::count(commands).div_ceil(KEYS_PER_QUESTION) as u16
+        }
         Operation::Ask { .. }
-        | Operation::Transaction { .. }
         | Operation::Set { return_old: true, .. }
         | Operation::Delete { return_old: true, .. }
         | Operation::Expire { return_value: true, .. } => 1,

@@ -99,10 +99,10 @@ fn a_read_of_many_keys_that_is_too_much_is_refused_and_the_connection_lives_on()
     rig.request(&[b"SET", b"k", &vec![b'v'; 1 << 20]]);
     let keys_max = OUTPUT_BYTES_MAX / (1 << 20) - 1;
     for keys in [keys_max, keys_max + 1, 2 * keys_max] {
-        let request = [vec![&b"MGET"[..]], vec![&b"k"[..]; keys]].concat();
+        let request = [vec![&b"MGET"[..]], vec![&b"k"[..]; keys], vec![b"elsewhere"]].concat();
         let reply = rig.request(&request);
         if keys == keys_max {
-            assert!(reply.starts_with("*63\r\n$1048576\r\nvvv") && reply.ends_with("vvv\r\n"));
+            assert!(reply.starts_with("*64\r\n$1048576\r\nvvv") && reply.ends_with("v\r\n$-1\r\n"));
         } else {
             assert!(reply.starts_with("-ERR too much "), "{:.99}", reply);
         }
