@@ -373,7 +373,9 @@ impl Admission {
         if !has_credit || !window.has_room(used.weight_bytes) {
             return false;
         }
-        let weight_bytes_max = if is_in_trouble { window.half_bytes() } else { usize::MAX };
+        // What a read of many keys weighs is a guess, for which no other shard is to wait.
+        let leaves_room = is_in_trouble || request.is_read;
+        let weight_bytes_max = if leaves_room { window.half_bytes() } else { usize::MAX };
         let load = Load { weight_bytes: load.weight_bytes.min(weight_bytes_max), ..load };
         used.weight_bytes += load.weight_bytes;
         used.command_bytes += load.command_bytes;

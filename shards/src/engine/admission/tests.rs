@@ -311,6 +311,26 @@ fn a_read_that_any_replica_may_answer_needs_room_where_there_is_none_on_this_nod
 }
 
 #[test]
+fn a_read_of_many_keys_fills_the_share_of_its_shard_and_not_that_of_others() {
+    let placement = Placement::new((1..=3).map(NodeId).collect(), SHARDS).expect("a layout");
+    let mut engine = Core::new(CoreConfig { node: NodeId(1), placement, ..config() });
+    let leader = engine.outlook(ShardId(1)).leader;
+    let other = (2..SHARDS).find(|&shard| engine.outlook(ShardId(shard)).leader == leader);
+    engine.admission.watched.insert(leader, Nanos(u64::MAX));
+    let get = Command { key: b"key", operation: Operation::Get { peek: true } };
+    let mut commands = Vec::new();
+    (0..1_000).for_each(|_| get.encode(&mut commands));
+    let many = Command { key: b"", operation: Operation::ReadTransaction { commands: &commands } };
+    let asked = [(1, many, 0), (other.expect("a shard"), get, 0), (1, get, 1)];
+    for (connection, (shard, command, delayed)) in (0..).zip(asked) {
+        let mut batch = RequestBatch::default();
+        batch.push(ShardId(shard), Token { connection, ..Token::default() }, false, &command);
+        engine.step(Now::default(), Input::Requests(&mut batch), &mut Outputs::default());
+        assert_eq!(engine.admission_counts().delayed, delayed, "request {connection}");
+    }
+}
+
+#[test]
 fn a_refusal_for_too_much_makes_a_window_smaller_and_one_for_no_leader_does_not() {
     for (status, shrinks) in [(Status::Overloaded, true), (Status::NoLeader, false)] {
         let mut lone = Lone::leading();
