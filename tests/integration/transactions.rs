@@ -164,6 +164,21 @@ fn a_transaction_fails_if_its_client_has_seen_a_watched_key_that_came_and_went()
             worker.command("MULTI");
             assert_eq!(worker.command("EXEC"), Value::Nil, "{read}");
         }
+        for (write, removal) in [
+            ("SET flag 1", "GETDEL flag"),
+            ("SET flag 1", "DEL {flag}none flag"),
+            ("SET flag 1", "EXPIRE flag 0"),
+            ("RPUSH flag 1", "LPOP flag"),
+        ] {
+            for (write, is_done) in [("PING", true), (write, false)] {
+                worker.command("WATCH flag");
+                other.command(write);
+                worker.command(removal);
+                worker.command("MULTI");
+                let outcome = worker.command("EXEC");
+                assert_eq!(matches!(outcome, Value::Array(_)), is_done, "{removal}: {outcome:?}");
+            }
+        }
     }
 }
 

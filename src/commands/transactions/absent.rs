@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shards::command::{Command, Operation};
 use shards::ids::Version;
-use shards::reply::{Reply, Token};
+use shards::reply::{Reply, Status, Token};
 use shards::request::RequestBatch;
 use shards::transaction::{answers, each};
 
@@ -25,13 +25,26 @@ pub struct AbsentKeys {
     was_found: bool,
 }
 
-/// Where the answer to a request says whether such a key has had a value.
+/// How the answer to a request says whether such a key has had a value.
 #[derive(Debug)]
-enum Asked {
-    /// In its version.
-    Alone,
-    /// In those of its answers with these numbers, in order: MGET and its kin are transactions.
-    Among(Vec<usize>),
+struct Asked {
+    /// Which of its answers do, in order, if it has several: MGET and its kin are transactions.
+    numbers: Option<Vec<usize>>,
+    /// Whether it succeeds only with a key that is there.
+    needs_key: bool,
+}
+
+impl Asked {
+    /// A key that was removed has no version, but still the flags that tell a collection.
+    fn has_found(&self, answer: &Reply) -> bool {
+        answer.version != Version(0)
+            || answer.flags != 0
+            || self.needs_key && answer.status == Status::Ok
+    }
+}
+
+fn needs_key(command: &Command<'_>) -> bool {
+    matches!(command.operation, Operation::Delete { .. } | Operation::Expire { .. })
 }
 
 impl AbsentKeys {
@@ -55,9 +68,12 @@ impl AbsentKeys {
                 {
                     let watched =
                         each(commands).enumerate().filter(|(_, part)| self.keys.contains(part.key));
-                    Asked::Among(watched.map(|(number, _)| number).collect())
+                    let numbers = Some(watched.map(|(number, _)| number).collect());
+                    Asked { numbers, needs_key: each(commands).all(|part| needs_key(&part)) }
                 }
-                _ if self.keys.contains(command.key) => Asked::Alone,
+                _ if self.keys.contains(command.key) => {
+                    Asked { numbers: None, needs_key: needs_key(&command) }
+                }
                 _ => continue,
             };
             self.asked.insert(request.token, asked);
@@ -66,13 +82,13 @@ impl AbsentKeys {
 
     /// Notes an answer to the connection, with its value.
     pub fn note_reply(&mut self, reply: &Reply, value: Option<&[u8]>) {
-        self.was_found |= match self.asked.remove(&reply.token) {
-            None => false,
-            Some(Asked::Alone) => reply.version != Version(0),
-            Some(Asked::Among(numbers)) => {
+        let Some(asked) = self.asked.remove(&reply.token) else { return };
+        self.was_found |= match &asked.numbers {
+            None => asked.has_found(reply),
+            Some(numbers) => {
                 let mut all = answers(value.unwrap_or_default(), reply.token).enumerate();
                 all.any(|(number, (answer, _))| {
-                    answer.version != Version(0) && numbers.binary_search(&number).is_ok()
+                    asked.has_found(&answer) && numbers.binary_search(&number).is_ok()
                 })
             }
         };
