@@ -6,8 +6,8 @@
 //! follows, every read of the connection that is not answered yet: only the leader knows the order
 //! of both.
 //!
-//! What it does not promise: an order of two reads under way together, of which the replica answers
-//! one and has to leave the other to the leader.
+//! What it does not promise: an order of two reads under way together, of which the replica has
+//! to leave one to the leader, or both.
 
 use super::frames::{Items, RepliesHeader, RequestsHeader};
 use super::reads::ReadBatch;

@@ -6,7 +6,7 @@
 //! last. If they are much longer after all, reads and transactions that would make it owe more than
 //! [`OWED_BYTES_MAX`] get an error in their place.
 //!
-//! Reads of whole strings are none of them: they come in parts (`long_reads`).
+//! A read of one whole string is none of them: it comes in parts (`long_reads`).
 
 use proto::limits::{OUTPUT_HIGH_WATER_BYTES, REQUESTS_IN_FLIGHT_MAX};
 use shards::collections::Call;
