@@ -68,7 +68,7 @@ struct Pending {
 }
 
 impl Pending {
-    /// Its point, if nothing but its turn is waited for now that `applied` is applied.
+    /// Its point, if with `applied` applied it waits for nothing but its turn.
     fn reached(&self, applied: Index) -> Option<ReadPoint> {
         let Stage::Confirmed(point) = self.stage else { return None };
         (point.index <= applied || defect::is(Defect::FollowerReadsAtOnce)).then_some(point)
