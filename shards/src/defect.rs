@@ -82,6 +82,8 @@ pub enum Defect {
     HeavyWritesOvertaken,
     /// A leader asks for turn after turn as long as an entry of its own is not committed.
     TurnsInVain,
+    /// While a read of several keys waits for one that is due, later reads of the others run.
+    KeysNotHeld,
 }
 
 /// Whether the defect is active on this thread.

@@ -12,6 +12,7 @@
 use std::collections::BTreeSet;
 
 use crate::command::{Command, Operation};
+use crate::defect::{self, Defect};
 use crate::ids::Millis;
 use crate::store::{Lookup, ReadOutcome, Store};
 use crate::transaction;
@@ -34,7 +35,7 @@ impl HeldKeys {
             true => ReadOutcome::Due,
             false => store.read_with(lookup, command, running),
         };
-        if matches!(outcome, ReadOutcome::Due) {
+        if matches!(outcome, ReadOutcome::Due) && !defect::is(Defect::KeysNotHeld) {
             self.hold_keys_of(command);
         }
         outcome

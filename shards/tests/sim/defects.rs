@@ -30,7 +30,7 @@ enum Play {
     Seeds(fn(Options) -> Options),
 }
 
-const DEFECTS: [(Defect, Play); 35] = [
+const DEFECTS: [(Defect, Play); 37] = [
     (Defect::ReusedReadContext, Play::Scenario(scenarios::LATE_CONFIRMATIONS)),
     (Defect::LeaseOfRaftRs, Play::Scenario(scenarios::PAUSED_LEADER)),
     (Defect::LeaseAfterTimeoutNow, Play::Scenario(scenarios::READ_AFTER_HANDING_OVER)),
@@ -65,6 +65,8 @@ const DEFECTS: [(Defect, Play); 35] = [
     (Defect::RidersOvertakeReads, Play::Scenario(read_order::RIDER_BEHIND_A_ROUND)),
     (Defect::DueReadsOvertaken, Play::Scenario(read_order::DUE_AND_WRITTEN_AGAIN)),
     (Defect::HeavyWritesOvertaken, Play::Seeds(with_narrow_windows)),
+    (Defect::KeysNotHeld, Play::Scenario(read_order::ANOTHER_KEY_DUE)),
+    (Defect::KeysNotHeld, Play::Scenario(read_order::ANOTHER_KEY_DUE_AT_A_FOLLOWER)),
     (Defect::TurnsInVain, Play::Seeds(crashing)),
 ];
 

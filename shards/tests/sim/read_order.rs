@@ -5,10 +5,13 @@
 
 use history::register::Input;
 use shards::contract::ReadMode;
+use shards::request::RequestBatch;
 
 use crate::options::{Faults, Keys, MICRO, MILLI, Options, SECOND};
 use crate::run::run;
-use crate::scenarios::{Scenario, Stage, quiet, set};
+use crate::scenarios::{SHARD, Scenario, Stage, at, quiet, set};
+use crate::transactions;
+use crate::world::Mail;
 
 /// Variants of each schedule: the second read comes a little later in each.
 const VARIANTS: u64 = 60;
@@ -90,6 +93,35 @@ fn due_and_written_again(variant: u64, node: u16) -> Result<bool, String> {
     stage.judge().map(|()| true)
 }
 
+/// The first read is one of several keys and finds another one due, and the second is of one.
+pub const ANOTHER_KEY_DUE: Scenario =
+    Scenario { variants: VARIANTS, play: |variant| another_key_due(variant, 1) };
+
+/// The same where a follower answers.
+pub const ANOTHER_KEY_DUE_AT_A_FOLLOWER: Scenario =
+    Scenario { variants: VARIANTS, play: |variant| another_key_due(variant, 2) };
+
+fn another_key_due(variant: u64, node: u16) -> Result<bool, String> {
+    let mut stage = settled(ReadMode::Lease, if node == 1 { 0 } else { 1_000 })?;
+    stage.world.options.claim_share = 0;
+    let (client, other) = (stage.client(node), stage.client(1));
+    stage.ask_anew(1, Input::Get);
+    let mut batch = RequestBatch::default();
+    stage.world.request(other, SHARD, 1, set("mortal", Some(10 * MILLI)), &mut batch);
+    stage.world.mail(at(1), None, Mail::Requests(batch));
+    stage.pass(8 * MILLI + variant * 50 * MICRO)?;
+    beside_writers(&mut stage, |stage, step| {
+        if step % 2 == 0 && step < 50 {
+            // One that goes through the log would keep later reads behind it anyway.
+            let is_together = !transactions::is_logged(stage.world.workload.len());
+            stage.world.options.transaction_share = if is_together { 1_000 } else { 0 };
+            stage.ask(node, client, Input::Get);
+            stage.world.options.transaction_share = 0;
+        }
+    })?;
+    stage.judge().map(|()| true)
+}
+
 fn play(scenario: Scenario) {
     for variant in 0..scenario.variants {
         (scenario.play)(variant).unwrap_or_else(|error| panic!("variant {variant}: {error}"));
@@ -110,6 +142,12 @@ fn a_read_that_rides_does_not_overtake_one_that_waits_for_a_round() {
 fn a_read_does_not_overtake_one_that_has_found_its_key_due() {
     play(DUE_AND_WRITTEN_AGAIN);
     play(DUE_AT_A_FOLLOWER);
+}
+
+#[test]
+fn a_read_does_not_overtake_one_of_several_keys_that_has_found_another_due() {
+    play(ANOTHER_KEY_DUE);
+    play(ANOTHER_KEY_DUE_AT_A_FOLLOWER);
 }
 
 /// The usual seeds ask too seldom for one read to be under way when the next comes.

@@ -1,12 +1,11 @@
-//! Clients that send what they ask as a transaction: alone, or behind the expectation that their
-//! condition is.
+//! Clients that send what they ask as a transaction: alone or between looks at another key, and
+//! behind the expectation that their condition is.
 //!
 //! In the history it is what it would be without. So the checks of all other requests hold for
 //! transactions as well: they are done once or not at all, whatever becomes of leaders and links.
 
-use history::register::{Condition, Input};
-use shards::command::{Command, Operation};
-use shards::ids::Version;
+use history::register::Input;
+use shards::command::{Command, Operation, SetCondition};
 use shards::reply::{Reply, Status};
 use shards::transaction::{CLAIM, RELEASE, answers, read_together};
 
@@ -23,27 +22,37 @@ pub fn draw_key(random: &mut Random, claim_share: u64, is_alone: bool) -> &'stat
     }
 }
 
-/// The commands of the transaction that does what `input` asks of `key`.
-pub fn commands_for(key: u64, input: &Input) -> Vec<u8> {
-    let name = key_name(key);
+/// The commands of the transaction that does what `input` asks of `key`, for the request with this
+/// number.
+pub fn commands_for(number: usize, key: u64, input: &Input) -> Vec<u8> {
     let mut encoded = Vec::new();
-    let mut add = |operation| Command { key: &name, operation }.encode(&mut encoded);
-    match input {
-        Input::Set { value, condition: Condition::IfVersion(version), lives, return_old } => {
-            // Where keys have deadlines, which are not known here, it may fail for those.
-            add(Operation::Expect { version: Version(*version), expires_at: None });
-            let (value, condition) = (value.clone(), Condition::Always);
-            let (lives, return_old) = (*lives, *return_old);
-            add(operation_of(&Input::Set { value, condition, lives, return_old }));
-        }
-        input => add(operation_of(input)),
+    let mut add = |key, operation| Command { key: &key_name(key), operation }.encode(&mut encoded);
+    let mut operation = operation_of(input);
+    if let Operation::Set { condition, .. } = &mut operation
+        && let SetCondition::IfVersion(version) = *condition
+    {
+        // Where keys have deadlines, which are not known here, it may fail for those.
+        add(key, Operation::Expect { version, expires_at: None });
+        *condition = SetCondition::Always;
+    }
+    if number.is_multiple_of(3) {
+        add(key, operation);
+    } else {
+        add(key ^ 1, Operation::Inspect { peek: true });
+        add(key, operation);
+        add(key ^ 1, Operation::Inspect { peek: true });
     }
     encoded
 }
 
-/// What carries these commands, for the request with this number. Reads take both ways.
+/// Whether the request with this number goes through the log even if it only reads.
+pub fn is_logged(number: usize) -> bool {
+    !number.is_multiple_of(2)
+}
+
+/// What carries these commands, for the request with this number.
 pub fn operation(number: usize, commands: &[u8]) -> Operation<'_> {
-    let read = read_together(commands).filter(|_| number.is_multiple_of(2));
+    let read = read_together(commands).filter(|_| !is_logged(number));
     read.unwrap_or(Operation::Transaction { commands })
 }
 
@@ -56,9 +65,10 @@ pub fn unwrap(reply: &Reply, value: Option<Vec<u8>>) -> Result<(Reply, Option<Ve
         _ => return Ok((*reply, value)),
     }
     let value = value.unwrap_or_default();
-    let mut answers = answers(&value, reply.token);
-    match (answers.next(), answers.next()) {
-        (Some((reply, value)), None) => Ok((reply, value.map(<[u8]>::to_vec))),
-        _ => Err(format!("a transaction of one command was answered by {} bytes", value.len())),
-    }
+    let (reply, value) = match answers(&value, reply.token).collect::<Vec<_>>()[..] {
+        [answer] => answer,
+        [(before, _), answer, (behind, _)] if before.version == behind.version => answer,
+        ref answers => return Err(format!("a transaction was answered by {answers:?}")),
+    };
+    Ok((reply, value.map(<[u8]>::to_vec)))
 }

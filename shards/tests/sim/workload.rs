@@ -545,7 +545,7 @@ impl World {
         let frozen_at_call = self.frozen_ns(place);
         let record = self.workload.records.len();
         let is_transaction = self.workload.transactions.chance(self.options.transaction_share);
-        let commands = is_transaction.then(|| transactions::commands_for(key, &input));
+        let commands = is_transaction.then(|| transactions::commands_for(record, key, &input));
         let (operation, asked) = match (self.first_part(place, key, &input), &commands) {
             (Some(first_part), _) => first_part,
             (None, Some(commands)) => {
