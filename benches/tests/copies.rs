@@ -96,7 +96,7 @@ fn push_kilobytes(number: u64, batch: &mut RequestBatch) {
     batch.push(SHARD, Token::default(), false, &set(&key(number), &value));
 }
 
-/// The same behind a transaction, which is an entry of its own.
+/// The same behind a transaction with a key, which is an entry of its own.
 fn push_with_transaction(number: u64, batch: &mut RequestBatch) {
     let mut commands = Vec::new();
     set(b"key", b"value").encode(&mut commands);

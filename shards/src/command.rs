@@ -14,10 +14,16 @@
 //! travel in *parts* instead: `Stage` gathers them in the store, unseen, `Publish` makes them the
 //! value of their key at once, and `GetPart` reads a value piece by piece.
 
+mod encoded;
+
 use crate::collections::Call;
 use crate::ids::{Eviction, Millis, Version};
 use crate::strings::{Alteration, Question};
-use crate::transaction;
+pub use encoded::{Commands, Keys, is_encoded_part, is_encoded_read, is_encoded_transaction};
+pub(crate) use encoded::{
+    Weight, check_together, check_transaction, has_encoded_commands, is_encoded_claiming,
+    is_encoded_question,
+};
 
 /// Longest key in bytes: the length field's range.
 pub const KEY_BYTES_MAX: usize = u16::MAX as usize;
@@ -311,16 +317,15 @@ pub enum Operation<'a> {
         return_value: bool,
     },
     /// Carry out several commands with none of others between them, or none of them; see
-    /// [`transaction`]. The key is empty, [`transaction::CLAIM`] or [`transaction::RELEASE`]. The
-    /// value of the reply has their answers. `ConditionFailed` if an `Expect` among them does not
-    /// hold.
+    /// [`crate::transaction`]. The key is empty, or that of a claim or a release. The value of the
+    /// reply has their answers. `ConditionFailed` if an `Expect` among them does not hold.
     Transaction {
         /// The commands, encoded one behind the other.
         commands: &'a [u8],
     },
     /// Run several reads at one time, and without an entry of the log. The key is empty, and the
     /// reply is like that of a `Transaction`; its number is how many bytes were looked at, about.
-    /// It waits while any of the keys is due, and later reads of the others may overtake it then.
+    /// It waits while any of the keys is due, and so do later reads of the others.
     ReadTransaction {
         /// The reads, encoded one behind the other.
         commands: &'a [u8],
@@ -421,57 +426,21 @@ pub fn part_len_max(value_len: usize) -> usize {
     if value_len <= WHOLE_BYTES_MAX { WHOLE_BYTES_MAX } else { PART_BYTES_MAX }
 }
 
-/// Whether `encoded`, which is an encoded command, only reads.
-pub fn is_encoded_read(encoded: &[u8]) -> bool {
-    matches!(encoded.first(), Some(GET..=READ_TRANSACTION))
-}
-
-/// Whether `encoded`, which is an encoded read, may be answered with many elements.
-#[inline]
-pub(crate) fn is_encoded_question(encoded: &[u8]) -> bool {
-    matches!(encoded.first(), Some(&(ASK | READ_TRANSACTION)))
-}
-
-/// Whether `encoded`, which is an encoded command, stages a part of a value or publishes its parts.
-pub fn is_encoded_part(encoded: &[u8]) -> bool {
-    matches!(encoded.first(), Some(&(STAGE | PUBLISH)))
-}
-
-/// Whether `encoded`, which is an encoded command, is a transaction.
-#[inline]
-pub fn is_encoded_transaction(encoded: &[u8]) -> bool {
-    encoded.first() == Some(&TRANSACTION)
-}
-
-/// Whether `encoded`, which is an encoded command, has others within it.
-pub(crate) fn has_encoded_commands(encoded: &[u8]) -> bool {
-    matches!(encoded.first(), Some(&(TRANSACTION | READ_TRANSACTION)))
-}
-
-/// What it counts for, in elements of a collection, to look for one in a list, or to give a key the
-/// value of another, which may be long. Either may take a millisecond or more.
-pub(crate) const SEARCH_LABOR: usize = 256;
-
-/// How much work `encoded`, which is an encoded write, may be beyond what its length tells, in
-/// elements that are put into a long collection: each may be in a segment of its own.
-#[inline]
-pub(crate) fn encoded_labor(encoded: &[u8]) -> usize {
-    match encoded.first() {
-        Some(&TAKE_OVER) => SEARCH_LABOR,
-        Some(&CHANGE) => labor_of_change(encoded),
-        _ => 0,
-    }
-}
-
-fn labor_of_change(encoded: &[u8]) -> usize {
-    let Ok((Command { operation: Operation::Change { call }, .. }, _)) = Command::decode(encoded)
-    else {
-        return 0;
-    };
-    if Call::passes_by_all(call) { SEARCH_LABOR } else { Call::scattered_elements(call) }
-}
-
 impl Operation<'_> {
+    /// How far into a string it writes, beside the bytes that it brings along. One that is shorter
+    /// is filled up to there.
+    pub(crate) fn reach_bytes(&self) -> usize {
+        match *self {
+            Operation::Overwrite { offset, .. } => offset as usize,
+            Operation::SetBit { offset, .. } => offset as usize / 8,
+            Operation::Alter { alteration } => match Alteration::decode(alteration) {
+                Some(Alteration::Fields(steps)) => steps.end_bytes(),
+                _ => 0,
+            },
+            _ => 0,
+        }
+    }
+
     /// Whether it changes nothing, and so never enters the log.
     pub fn is_read(&self) -> bool {
         matches!(
@@ -638,6 +607,7 @@ impl<'a> Command<'a> {
     pub fn check(bytes: &[u8]) -> Result<usize, DecodeError> {
         let layout = Layout::of(bytes)?;
         match layout.code {
+            EXPIRE if layout.modifiers >> 3 == ExpireCondition::Always as u8 => Ok(layout.end),
             LIMIT | EXPIRE | TRANSACTION | READ_TRANSACTION | ASK | EXAMINE | CHANGE | ALTER
             | INCREMENT_FLOAT => Command::decode(bytes).map(|(_, length)| length),
             _ => Ok(layout.end),
@@ -657,6 +627,13 @@ impl<'a> Command<'a> {
     /// Decodes the command at the start of `bytes`, and says how many bytes it takes.
     #[inline(always)]
     pub fn decode(bytes: &'a [u8]) -> Result<(Command<'a>, usize), DecodeError> {
+        Command::decode_as::<false>(bytes)
+    }
+
+    #[inline(always)]
+    fn decode_as<const IS_CHECKED: bool>(
+        bytes: &'a [u8],
+    ) -> Result<(Command<'a>, usize), DecodeError> {
         let Layout { code, modifiers, key_start, value_start, end } = Layout::of(bytes)?;
         let body = &bytes[..end];
         let fields = Fields(&body[HEADER_BYTES..key_start]);
@@ -668,6 +645,7 @@ impl<'a> Command<'a> {
             }
             SET_BARE => Storing::of(modifiers, 0, Version(0), 0).set(value),
             SET_TIMED => Storing::of(modifiers, 0, Version(0), fields.u64_at(0)).set(value),
+            TRANSACTION if IS_CHECKED => Operation::Transaction { commands: value },
             _ => Command::decode_rarer(code, modifiers, &fields, value)?,
         };
         Ok((Command { key: &body[key_start..value_start], operation }, end))
@@ -698,10 +676,12 @@ impl<'a> Command<'a> {
             SCAN => Operation::Scan { cursor: fields.u64_at(0), count: fields.u32_at(8) },
             FLUSH => Operation::Flush,
             TRANSACTION => {
-                transaction::check(value)?;
+                check_together(value, true)?;
                 Operation::Transaction { commands: value }
             }
-            READ_TRANSACTION => transaction::read_together(value).ok_or(DecodeError::BadField)?,
+            READ_TRANSACTION => {
+                crate::transaction::read_together(value).ok_or(DecodeError::BadField)?
+            }
             EXPECT => Operation::Expect {
                 version: Version(fields.u64_at(0)),
                 expires_at: (modifiers & 1 == 1).then(|| Millis(fields.u64_at(8))),

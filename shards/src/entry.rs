@@ -8,7 +8,7 @@
 //!
 //! Format, little-endian: format version (1 byte), stamp (8), sections. A section is its kind (1),
 //! the length of its body (4), the body. The body of a batch is the number of commands (2) and the
-//! commands in the encoding of [`Command::encode`]; a transaction is the only one of its entry. An
+//! commands in the encoding of [`Command::encode`], with up to [`ENTRY_COMMANDS_MAX`] [`Steps`]. An
 //! entry without commands has no batch. The body of touches is up to [`ENTRY_TOUCHES_MAX`] of them,
 //! in [`TOUCH_BYTES`] each; an entry without any has no such section. The body of the secret are
 //! its 8 bytes, which are not all zero.
@@ -17,21 +17,21 @@
 //! fail half way. Damage is not looked for here: logs and links have checksums of their own.
 
 use crate::command::{
-    COMMAND_HEAD_BYTES_MAX, Command, DecodeError, encoded_labor, is_encoded_read,
-    is_encoded_transaction,
+    COMMAND_HEAD_BYTES_MAX, Command, Commands, DecodeError, Keys, Weight, check_transaction,
+    is_encoded_claiming, is_encoded_read, is_encoded_transaction,
 };
 use crate::headroom::HeadroomBuffer;
-use crate::ids::{Millis, Version};
+use crate::ids::{Index, Millis, Version};
 use crate::raft_log::SPARE_SHARE;
-use crate::store::{Opening, TOUCH_BYTES};
-use crate::transaction;
+use crate::store::{Opening, Steps, TOUCH_BYTES};
 
-/// Commands in one entry, at most: as many as a version has ordinals.
+/// Commands in one entry, at most, where a transaction counts for those within it: as many as a
+/// version has ordinals.
 pub const ENTRY_COMMANDS_MAX: usize = Version::ORDINALS;
 /// Encoded commands in one entry, in bytes, at most. A single command may be longer.
 pub const ENTRY_BYTES_MAX: usize = 1 << 20;
 
-/// An entry with so much [labor](encoded_labor) takes no more: eight searches, or some ten
+/// An entry with so much [labor](Weight::labor) takes no more: eight searches, or some ten
 /// milliseconds of new members. A core hears nobody before it has applied the whole entry.
 const ENTRY_LABOR_MAX: usize = 2_048;
 
@@ -84,8 +84,8 @@ pub struct EntryBuilder {
     /// The entry as it will be, with the header left blank; empty before the first command.
     bytes: HeadroomBuffer,
     commands: usize,
-    /// What they count for against [`ENTRY_LABOR_MAX`].
-    labor: usize,
+    /// That of all of them.
+    weight: Weight,
     /// Bytes reserved with the first command.
     reserved: usize,
 }
@@ -127,8 +127,8 @@ impl EntryBuilder {
 
     fn of_one_write(bytes: HeadroomBuffer) -> Self {
         debug_assert!(is_one_write(&bytes[COMMANDS_START..]), "not a write command");
-        let labor = encoded_labor(&bytes[COMMANDS_START..]);
-        EntryBuilder { bytes, commands: 1, labor, reserved: 0 }
+        let weight = Weight::of(&bytes[COMMANDS_START..]);
+        EntryBuilder { bytes, commands: 1, weight, reserved: 0 }
     }
 
     /// The commands gathered, one behind the other.
@@ -151,23 +151,25 @@ impl EntryBuilder {
         self.bytes.len().saturating_sub(COMMANDS_START)
     }
 
-    /// Whether this command may still be added. The first always may.
+    /// Whether this command may still be added. The first always may. A claim or a release stays
+    /// alone, since a leader keeps whole entries back for the one, and lets the other overtake.
     #[inline]
     pub fn has_room_for(&self, encoded: &[u8]) -> bool {
-        let is_one_too_many = is_encoded_transaction(encoded)
-            || (self.labor >= ENTRY_LABOR_MAX && encoded_labor(encoded) > 0);
-        self.is_empty() || (!self.is_full_with(encoded.len()) && !is_one_too_many)
+        let Weight { steps, labor } = Weight::of(encoded);
+        let is_one_too_many =
+            is_encoded_claiming(encoded) || (labor > 0 && self.weight.labor >= ENTRY_LABOR_MAX);
+        self.is_empty() || (!self.is_full_with(steps, encoded.len()) && !is_one_too_many)
     }
 
     /// Whether no command at all may be added.
     pub fn is_full(&self) -> bool {
-        !self.is_empty() && self.is_full_with(1)
+        !self.is_empty() && self.is_full_with(1, 1)
     }
 
-    fn is_full_with(&self, command_bytes: usize) -> bool {
-        self.commands >= ENTRY_COMMANDS_MAX
+    fn is_full_with(&self, steps: usize, command_bytes: usize) -> bool {
+        self.weight.steps + steps > ENTRY_COMMANDS_MAX
             || self.bytes_len() + command_bytes > ENTRY_BYTES_MAX
-            || is_encoded_transaction(self.encoded())
+            || is_encoded_claiming(self.encoded())
     }
 
     /// If a command of `next_bytes` would let it grow, it grows at once for commands of
@@ -186,9 +188,8 @@ impl EntryBuilder {
     ///
     /// # Panics
     /// If there is no room for it, which [`has_room_for`](Self::has_room_for) tells. A release
-    /// build only counts the commands: its callers have just asked.
+    /// build only counts the steps: its callers have just asked.
     pub fn push(&mut self, encoded: &[u8]) {
-        assert!(self.commands < ENTRY_COMMANDS_MAX, "the entry has no room for this command");
         debug_assert!(self.has_room_for(encoded), "the entry has no room for this command");
         debug_assert!(is_one_write(encoded), "not one encoded write command");
         if self.is_empty() {
@@ -203,7 +204,10 @@ impl EntryBuilder {
         }
         self.bytes.buffer_mut().extend_from_slice(encoded);
         self.commands += 1;
-        self.labor += encoded_labor(encoded);
+        let Weight { steps, labor } = Weight::of(encoded);
+        self.weight.steps += steps;
+        self.weight.labor += labor;
+        assert!(self.weight.steps <= ENTRY_COMMANDS_MAX, "the entry had no room for this command");
     }
 
     /// The entry with this opening, whose touches are at most [`ENTRY_TOUCHES_MAX`]; the builder is
@@ -212,7 +216,7 @@ impl EntryBuilder {
         let Opening { stamp, touches, key_secret } = opening;
         let mut bytes = std::mem::take(&mut self.bytes);
         let commands = std::mem::take(&mut self.commands);
-        self.labor = 0;
+        self.weight = Weight::default();
         if commands == 0 {
             bytes.buffer_mut().resize(HEADER_BYTES, 0);
         }
@@ -259,7 +263,7 @@ pub enum EntryError {
     /// Another version of the program wrote it.
     #[error("section kind {0} of a log entry is unknown")]
     UnknownKind(u8),
-    /// There is a second batch, an empty one, one that is too long, or a transaction among others.
+    /// There is a second batch, an empty one, or one that is too long.
     #[error("a batch of the log entry is malformed")]
     BadBatch,
     /// There are touches twice, none, too many, or a part of one.
@@ -317,11 +321,7 @@ impl<'a> EntryReader<'a> {
             if entry.commands > 0 {
                 return Err(EntryError::BadBatch);
             }
-            (entry.commands, entry.encoded) = check_batch(body)?;
-            entry.work = match is_encoded_transaction(entry.encoded) {
-                true => transaction::work(entry.encoded)?,
-                false => entry.commands,
-            };
+            (entry.commands, entry.work, entry.encoded) = check_batch(body)?;
         }
         Ok(entry)
     }
@@ -351,14 +351,20 @@ impl<'a> EntryReader<'a> {
         self.opening
     }
 
-    /// The commands in order. The position of each is its ordinal.
+    /// The commands in order.
     pub fn commands(&self) -> Commands<'a> {
-        Commands { encoded: self.encoded }
+        Commands::of(self.encoded)
     }
 
-    /// The keys of the commands in order.
+    /// The keys of the steps in order.
     pub fn keys(&self) -> Keys<'a> {
-        Keys { encoded: self.encoded }
+        Keys::of(self.encoded)
+    }
+
+    /// What its commands are applied with, where it stands at `index` of a formation of `epoch`.
+    #[inline]
+    pub fn steps(&self, epoch: u64, index: Index) -> Steps<'a> {
+        Steps::new(self.keys(), self.work, Version::new(epoch, index, 0))
     }
 }
 
@@ -374,71 +380,34 @@ fn check_secret(body: &[u8], before: Option<u64>) -> Result<u64, EntryError> {
     if secret == 0 || before.is_some() { Err(EntryError::BadSecret) } else { Ok(secret) }
 }
 
-/// The number of commands in the body of a batch, and their encoding.
-fn check_batch(body: &[u8]) -> Result<(usize, &[u8]), EntryError> {
+/// The numbers of commands and of steps in the body of a batch, and their encoding.
+fn check_batch(body: &[u8]) -> Result<(usize, usize, &[u8]), EntryError> {
     let (count, encoded) = body.split_first_chunk().ok_or(EntryError::Truncated)?;
     let count = usize::from(u16::from_le_bytes(*count));
     if count == 0 || count > ENTRY_COMMANDS_MAX {
         return Err(EntryError::BadBatch);
     }
-    let mut rest = encoded;
+    let (mut rest, mut steps) = (encoded, count);
     for _ in 0..count {
+        if is_encoded_transaction(rest) {
+            let (length, within) = check_transaction(rest)?;
+            (rest, steps) = (&rest[length..], steps + within - 1);
+            continue;
+        }
         let length = Command::check(rest)?;
         if is_encoded_read(rest) {
             return Err(EntryError::Read);
         }
-        if is_encoded_transaction(rest) && count > 1 {
-            return Err(EntryError::BadBatch);
-        }
         rest = &rest[length..];
     }
-    if rest.is_empty() { Ok((count, encoded)) } else { Err(EntryError::BadBatch) }
-}
-
-/// The commands of an entry that was checked.
-#[derive(Clone, Debug)]
-pub struct Commands<'a> {
-    encoded: &'a [u8],
-}
-
-impl<'a> Iterator for Commands<'a> {
-    type Item = Command<'a>;
-
-    #[inline(always)]
-    fn next(&mut self) -> Option<Command<'a>> {
-        let (command, length) = Command::decode(self.encoded).ok()?;
-        self.encoded = &self.encoded[length..];
-        Some(command)
-    }
-}
-
-/// The keys of the commands of an entry that was checked.
-#[derive(Clone, Debug)]
-pub struct Keys<'a> {
-    encoded: &'a [u8],
-}
-
-impl<'a> Keys<'a> {
-    /// Those of any commands that were checked, encoded one behind the other.
-    pub(crate) fn of(encoded: &'a [u8]) -> Self {
-        Keys { encoded }
-    }
-}
-
-impl<'a> Iterator for Keys<'a> {
-    type Item = &'a [u8];
-
-    #[inline(always)]
-    fn next(&mut self) -> Option<&'a [u8]> {
-        let (key, length) = Command::key(self.encoded).ok()?;
-        self.encoded = &self.encoded[length..];
-        Some(key)
-    }
+    let is_sound = rest.is_empty() && steps <= ENTRY_COMMANDS_MAX;
+    if is_sound { Ok((count, steps, encoded)) } else { Err(EntryError::BadBatch) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::collections::{Action, Call, Kind, push_element};
     use crate::command::{Expiry, KEY_BYTES_MAX, Operation, SetCondition, VALUE_BYTES_MAX};
 
     fn set<'a>(key: &'a [u8], value: &'a [u8]) -> Command<'a> {
@@ -469,7 +438,6 @@ mod tests {
 
     #[test]
     fn an_entry_has_few_commands_that_change_many_members_and_many_that_push_as_much() {
-        use crate::collections::{Action, Call, Kind, push_element};
         let commands_of = |kind, action, elements| {
             let mut call = Vec::new();
             Call { numbers: [1_000, 0], ..Call::new(kind, action) }.encode(&mut call);
@@ -503,17 +471,77 @@ mod tests {
         builder.push(&encoded(&Command { key: b"", operation: Operation::Flush }));
         builder
             .push(&encoded(&Command { key: b"n", operation: Operation::Increment { delta: 4 } }));
+        builder.push(&transaction(b"", &set(b"both", b"1"), 2));
         builder.finish(Opening::at(Millis(1 << 41))).into_vec()
+    }
+
+    /// So many times the same command, as a transaction with this key.
+    fn transaction(key: &[u8], command: &Command<'_>, count: usize) -> Vec<u8> {
+        let commands = &encoded(command).repeat(count);
+        encoded(&Command { key, operation: Operation::Transaction { commands } })
+    }
+
+    #[test]
+    fn transactions_share_an_entry_as_far_as_it_has_ordinals_for_their_commands() {
+        let of = |count| transaction(b"", &set(b"key", b""), count);
+        let first = of(ENTRY_COMMANDS_MAX - 10);
+        let mut gathered = EntryBuilder::new();
+        gathered.push(&first);
+        let long = EntryBuilder::with_long(&Command::decode(&first).expect("a command").0);
+        for mut builder in [gathered, long] {
+            builder.push(&encoded(&set(b"plain", b"")));
+            assert_eq!(
+                [8, 9, 10].map(|count| builder.has_room_for(&of(count))),
+                [true, true, false]
+            );
+            builder.push(&of(9));
+            assert!(builder.is_full());
+            let bytes = builder.finish(Opening::default());
+            let entry = EntryReader::new(&bytes).expect("an entry");
+            assert_eq!((entry.len(), entry.work()), (3, ENTRY_COMMANDS_MAX));
+            assert_eq!(entry.keys().count(), ENTRY_COMMANDS_MAX);
+            assert_eq!(entry.keys().position(|key| key != b"key"), Some(ENTRY_COMMANDS_MAX - 10));
+        }
+        let too_many = [&[2, 0][..], &first, &of(11)].concat();
+        assert_eq!(check_batch(&too_many).err(), Some(EntryError::BadBatch));
+    }
+
+    #[test]
+    fn claims_and_releases_stay_alone() {
+        let plain = encoded(&set(b"key", b""));
+        for key in [crate::transaction::CLAIM, crate::transaction::RELEASE] {
+            let claiming = transaction(key, &set(b"key", b""), 1);
+            for (first, second) in [(&plain, &claiming), (&claiming, &plain)] {
+                let mut builder = EntryBuilder::new();
+                builder.push(first);
+                assert!(!builder.has_room_for(second));
+            }
+        }
+    }
+
+    #[test]
+    fn an_entry_has_few_transactions_that_search_lists_deliver_entries_or_fill_strings() {
+        let remove = Operation::Change { call: b"\x41\x01\0\0\0\x02m" };
+        let find = Operation::Ask { call: b"\x08\x01\0\0\0\x02m", peek: true };
+        let deliver =
+            Operation::Change { call: &[Action::Deliver as u8, Kind::Stream as u8, 0, 0, 0] };
+        let far = Operation::Overwrite { offset: 1 << 20, value: b"x" };
+        for operation in [remove, find, deliver, far] {
+            let four = transaction(b"", &Command { key: b"list", operation }, 4);
+            let mut builder = EntryBuilder::new();
+            (0..2).for_each(|_| builder.push(&four));
+            assert!(!builder.has_room_for(&four));
+        }
     }
 
     #[test]
     fn what_was_built_is_read() {
         let bytes = sample();
         let entry = EntryReader::new(&bytes).expect("an entry");
-        assert_eq!((entry.stamp(), entry.len(), entry.is_empty()), (Millis(1 << 41), 3, false));
+        assert_eq!((entry.stamp(), entry.len(), entry.is_empty()), (Millis(1 << 41), 4, false));
         let keys: Vec<_> = entry.commands().map(|command| command.key.to_vec()).collect();
-        assert_eq!(keys, [&b"key"[..], b"", b"n"]);
-        assert!(entry.keys().eq(keys));
+        assert_eq!(keys, [&b"key"[..], b"", b"n", b""]);
+        assert!(entry.keys().eq([&b"key"[..], b"", b"n", b"both", b"both"]));
         assert_eq!(entry.commands().next(), Some(set(b"key", b"value")));
     }
 
@@ -676,6 +704,7 @@ mod tests {
                 damaged[position] ^= 1 << bit;
                 if let Ok(entry) = EntryReader::new(&damaged) {
                     assert_eq!(entry.commands().count(), entry.len());
+                    assert_eq!(entry.keys().count(), entry.work());
                 }
             }
         }

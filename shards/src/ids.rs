@@ -74,7 +74,7 @@ impl ReplicaId {
 }
 
 impl Version {
-    /// Number of ordinals one log entry has room for: the limit of commands in one entry.
+    /// Number of ordinals one log entry has room for: the limit of its steps.
     pub const ORDINALS: usize = 1 << 10;
     /// Log indices that fit into a version.
     pub const INDEX_MAX: u64 = (1 << 40) - 1;
@@ -87,7 +87,7 @@ impl Version {
     /// Bits of index and ordinal, which are the lower ones.
     pub const POSITION_BITS: u32 = 50;
 
-    /// The version that the command at `ordinal` of the entry at `index` gives to what it writes.
+    /// The version that the step at `ordinal` of the entry at `index` gives to what it writes.
     ///
     /// # Panics
     /// If a part is out of its range: an index can only get there after 10^12 entries, and the

@@ -14,21 +14,19 @@
 //! What it does not do: reach over several shards, which share neither a log nor a time.
 //!
 //! Invariants:
-//! - A transaction in the log is an entry of its own. So each of its commands has an ordinal, and
-//!   with it a version, that nothing else has.
+//! - Each of its commands is a [step](crate::store::Steps) of the log entry, and so has a version
+//!   that nothing else has.
 //! - What it consists of is checked when it is decoded: applying it cannot fail half way.
 
 use std::collections::BTreeMap;
 
 use crate::collections::Call;
-use crate::command::{Command, DecodeError, Operation, VALUE_BYTES_MAX, has_encoded_commands};
-use crate::entry::Keys;
+use crate::command::{Command, Keys, Operation, VALUE_BYTES_MAX, check_together};
 use crate::ids::Version;
 use crate::reader::Reader;
 use crate::reply::{Reply, Status, Token};
 use crate::reply_item::ReplyItem;
 use crate::store::{Answer, Outcome};
-use crate::strings::Alteration;
 
 /// Commands in one transaction, at most: as many as an entry has ordinals.
 pub const TRANSACTION_COMMANDS_MAX: usize = Version::ORDINALS;
@@ -56,15 +54,16 @@ pub fn without_effect() -> Vec<u8> {
 /// The operation that carries out these commands, encoded one behind the other; `None` if they are
 /// too many or too long, or no transaction may have them.
 pub fn together(commands: &[u8]) -> Option<Operation<'_>> {
-    let is_sound = commands.len() <= TRANSACTION_BYTES_MAX && check(commands).is_ok();
+    let is_sound =
+        commands.len() <= TRANSACTION_BYTES_MAX && check_together(commands, true).is_ok();
     is_sound.then_some(Operation::Transaction { commands })
 }
 
 /// The same for commands that are to run as one read; `None` also if one of them is no read.
 pub fn read_together(commands: &[u8]) -> Option<Operation<'_>> {
-    together(commands)?;
-    let only_reads = each(commands).all(|command| command.operation.is_read());
-    only_reads.then_some(Operation::ReadTransaction { commands })
+    let is_sound =
+        commands.len() <= TRANSACTION_BYTES_MAX && check_together(commands, false).is_ok();
+    is_sound.then_some(Operation::ReadTransaction { commands })
 }
 
 /// The commands that are encoded one behind the other.
@@ -76,7 +75,7 @@ pub fn each(mut commands: &[u8]) -> impl Iterator<Item = Command<'_>> {
     })
 }
 
-/// How many they are.
+/// How many they are, where a transaction counts for those within it.
 pub fn count(commands: &[u8]) -> usize {
     Keys::of(commands).count()
 }
@@ -87,71 +86,20 @@ pub fn count(commands: &[u8]) -> usize {
 pub fn may_grow_too_much(commands: &[u8], value_bytes_max: usize) -> bool {
     let (mut lengths, mut moved_bytes) = (BTreeMap::new(), 0);
     for command in each(commands) {
-        let end_bytes = match command.operation {
-            Operation::Overwrite { offset, .. } => offset as usize,
-            Operation::SetBit { offset, .. } => offset as usize / 8,
-            Operation::Alter { alteration } => match Alteration::decode(alteration) {
-                Some(Alteration::Fields(steps)) => steps.end_bytes(),
-                _ => continue,
-            },
+        match command.operation {
             // The string stays under another name, and its former one can grow anew.
             Operation::TakeOver { from, how } if how.removes => {
                 moved_bytes += lengths.remove(from).unwrap_or(0);
-                continue;
             }
-            Operation::TakeOver { .. } => {
-                moved_bytes += value_bytes_max;
-                continue;
+            Operation::TakeOver { .. } => moved_bytes += value_bytes_max,
+            operation => {
+                let reach_bytes @ 1.. = operation.reach_bytes() else { continue };
+                let longest: &mut usize = lengths.entry(command.key).or_default();
+                *longest = reach_bytes.min(value_bytes_max).max(*longest);
             }
-            _ => continue,
-        };
-        let longest: &mut usize = lengths.entry(command.key).or_default();
-        *longest = end_bytes.min(value_bytes_max).max(*longest);
+        }
     }
     moved_bytes + lengths.values().sum::<usize>() > GROWTH_BYTES_MAX
-}
-
-/// Checks the encoded commands of a transaction, and returns how many there are.
-///
-/// # Errors
-/// If there are none or too many, or one that has no place there: transactions themselves, commands
-/// on whole shards or parts of values, and expectations behind anything else.
-pub(crate) fn check(mut encoded: &[u8]) -> Result<usize, DecodeError> {
-    let mut count = 0;
-    let mut is_beginning = true;
-    while !encoded.is_empty() {
-        // Before it is decoded, which would go as deep as somebody has nested them.
-        if has_encoded_commands(encoded) {
-            return Err(DecodeError::BadField);
-        }
-        let (command, length) = Command::decode(encoded)?;
-        match command.operation {
-            Operation::Expect { .. } if is_beginning => {}
-            Operation::Get { .. }
-            | Operation::Inspect { .. }
-            | Operation::Set { .. }
-            | Operation::Extend { .. }
-            | Operation::Increment { .. }
-            | Operation::IncrementFloat { .. }
-            | Operation::Overwrite { .. }
-            | Operation::SetBit { .. }
-            | Operation::Alter { .. }
-            | Operation::Count { .. }
-            | Operation::Delete { .. }
-            | Operation::Ask { .. }
-            | Operation::Examine { .. }
-            | Operation::Change { .. }
-            | Operation::TakeOver { .. }
-            | Operation::Expire { .. } => is_beginning = false,
-            _ => return Err(DecodeError::BadField),
-        }
-        count += 1;
-        encoded = &encoded[length..];
-    }
-    match (1..=TRANSACTION_COMMANDS_MAX).contains(&count) {
-        true => Ok(count),
-        false => Err(DecodeError::BadField),
-    }
 }
 
 /// The first of some encoded commands, with how many bytes it has: alone, or as a transaction with
@@ -168,14 +116,6 @@ pub fn next_step(encoded: &[u8]) -> Option<(Command<'_>, usize)> {
     Some((Command { key: b"", operation }, whole))
 }
 
-/// How many commands an encoded transaction consists of.
-pub(crate) fn work(encoded: &[u8]) -> Result<usize, DecodeError> {
-    match Command::decode(encoded)?.0.operation {
-        Operation::Transaction { commands } => check(commands),
-        _ => Ok(1),
-    }
-}
-
 /// The answers to the commands of a transaction, as its reply carries them.
 #[derive(Debug, Default)]
 pub struct Answers {
@@ -184,6 +124,15 @@ pub struct Answers {
 }
 
 impl Answers {
+    /// None so far, in the memory of `buffer` unless that is much.
+    pub fn reusing(mut buffer: Vec<u8>) -> Self {
+        buffer.clear();
+        if !REUSED_BYTES.contains(&buffer.capacity()) {
+            buffer = Vec::with_capacity(*REUSED_BYTES.start());
+        }
+        Answers { encoded: buffer, count: 0 }
+    }
+
     /// Adds the answer to the next command, if anybody wants it. Values that would make all of it
     /// longer than a value may be are left out, and the answer says so.
     pub fn push(&mut self, outcome: &Outcome<'_>, answer: Answer) {
@@ -209,6 +158,8 @@ impl Answers {
     }
 }
 
+/// Capacities of a buffer that is worth using again. A store keeps it until its next entry.
+const REUSED_BYTES: std::ops::RangeInclusive<usize> = 512..=32 << 10;
 /// Room for what answers have besides values, in bytes: no answer has more than 48.
 const RESERVED_BYTES: usize = 48 * TRANSACTION_COMMANDS_MAX;
 

@@ -7,7 +7,9 @@
 //! come in one of its turns, and somebody waits for each. An entry without commands is there for
 //! nothing else, and does more.
 
-use crate::store::{EXPIRED_PER_ENTRY_MAX, Opening, Store};
+use crate::entry::EntryReader;
+use crate::ids::Index;
+use crate::store::{Answer, EXPIRED_PER_ENTRY_MAX, Opening, Store};
 
 /// For so many commands another round is due, which removes as many entries.
 const COMMANDS_PER_ROUND: usize = 64;
@@ -31,13 +33,22 @@ pub fn begin_entry(store: &mut Store, opening: Opening<'_>, commands: usize) {
     }
 }
 
+/// Begins an entry that nobody waits for, and applies its commands.
+pub fn replay(store: &mut Store, entry: &EntryReader<'_>, epoch: u64, index: Index) {
+    begin_entry(store, entry.opening(), entry.work());
+    let mut steps = entry.steps(epoch, index);
+    for command in entry.commands() {
+        store.apply_next(&mut steps, &command, Answer::Unwanted);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::command::{Command, Expiry, Operation, SetCondition};
     use crate::entry::ENTRY_COMMANDS_MAX;
     use crate::ids::{Eviction, Millis, Version};
-    use crate::store::{Answer, StoreSettings};
+    use crate::store::StoreSettings;
 
     /// How many due keys an entry with so many commands removes.
     fn removed_by(commands: usize) -> u64 {

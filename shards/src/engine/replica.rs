@@ -84,7 +84,7 @@ use super::journal::Journal;
 use super::lease::Lease;
 use super::reads::{ReadBatch, Reads};
 use super::{Courier, Origin, Parcel, SplitMix};
-use crate::command::is_encoded_transaction;
+use crate::command::is_encoded_claiming;
 use crate::contract::{CoreConfig, Durability, Event, LeaderView, Now};
 use crate::defect::{self, Defect};
 use crate::entry::EntryBuilder;
@@ -464,7 +464,7 @@ impl Replica {
             return Err(Status::Overloaded);
         }
         self.gather(parcel);
-        if is_encoded_transaction(parcel.command) {
+        if is_encoded_claiming(parcel.command) {
             self.note_transaction();
         }
         Ok(())

@@ -3,10 +3,9 @@
 //! Set, Extend, Increment and Expire follow Redis, Count follows memcached. Where one of them has
 //! a choice the contract in `command.rs` decides. A condition that names a version never creates
 //! a key. A command that is refused changes nothing, not even the order of use; one that takes
-//! effect makes its key the one used last. The commands of a transaction are applied one by one,
-//! each with its own version.
+//! effect makes its key the one used last. Transactions are in `together`.
 //!
-//! The hot path, per command and on every replica: [`Store::apply_with`] for `Set`. What must not
+//! The hot path, per command and on every replica: [`Store::apply_next`] for `Set`. What must not
 //! be added there: a view of the whole entry (`Entries::get`) where one field is wanted, a copy of
 //! a value that nobody asked for.
 
@@ -15,7 +14,9 @@ mod image;
 mod movement;
 mod searches;
 mod segmented;
+mod steps;
 mod takeover;
+mod together;
 
 use super::arena::Address;
 use super::entries::{Content, Incoming, NO_DEADLINE};
@@ -24,26 +25,17 @@ use super::policy::ActivePolicy;
 use super::stages::Part;
 use super::table::KeyHash;
 use super::{
-    Ahead, Answer, DEADLINE_MAX, Lookup, Outcome, ReadOutcome, SHARD_BYTES_MAX, Store,
-    WARM_COMMANDS_MAX, accounted_bytes, point, time_left,
+    Answer, DEADLINE_MAX, Lookup, Outcome, SHARD_BYTES_MAX, Store, accounted_bytes, point,
+    time_left,
 };
-use crate::collections::{Kind, answer_bytes};
-use crate::command::{
-    Command, End, ExpireCondition, Expiry, Operation, SetCondition, VALUE_BYTES_MAX,
-};
-use crate::entry::Keys;
+use crate::collections::Kind;
+use crate::command::{Command, End, ExpireCondition, Expiry, Keys, Operation, SetCondition};
 use crate::ids::{Millis, Version};
 use crate::reply::Status;
-use crate::strings::Question;
-use crate::transaction::{self, Answers};
+use crate::transaction;
 pub use image::Image;
-use movement::Movement;
 pub use searches::Searches;
-
-/// Bytes of answers after which a transaction reads no more: four times as many as it may return.
-const ANSWERED_BYTES_MAX: usize = 4 * VALUE_BYTES_MAX;
-/// As many bytes as take as long to be looked at as a key takes to be found.
-const LOOKUP_BYTES: usize = 256;
+pub use steps::Steps;
 
 /// What a command works on.
 #[derive(Clone, Copy)]
@@ -121,18 +113,52 @@ impl Store {
         command: &Command<'_>,
         answer: Answer,
     ) -> Outcome<'_> {
-        self.apply_with(self.look_up(command.key), version, command, answer)
+        let Operation::Transaction { commands } = command.operation else {
+            return self.apply_with(self.look_up(command.key), version, command, answer);
+        };
+        let mut steps = Steps::new(Keys::of(commands), transaction::count(commands), version);
+        self.transact(&mut steps, commands, answer)
     }
 
-    /// [`Store::apply`] with the lookup that an [`Ahead`](super::Ahead) has made for this command.
+    /// [`Store::apply`] for the next command of the entry that `steps` are of.
     #[inline(always)]
-    pub fn apply_with(
+    pub fn apply_next(
+        &mut self,
+        steps: &mut Steps<'_>,
+        command: &Command<'_>,
+        answer: Answer,
+    ) -> Outcome<'_> {
+        if let Operation::Transaction { commands } = command.operation {
+            return self.transact(steps, commands, answer);
+        }
+        let (lookup, version) = steps.take(self);
+        self.apply_with(lookup, version, command, answer)
+    }
+
+    /// [`Store::apply`] for a command that is no transaction, and whose key was looked up.
+    #[inline(always)]
+    pub(super) fn apply_with(
         &mut self,
         lookup: Lookup,
         version: Version,
         command: &Command<'_>,
         answer: Answer,
     ) -> Outcome<'_> {
+        match self.set_in_place(lookup, version, command) {
+            Some(effect) => self.outcome(&effect),
+            None => self.apply_any(lookup, version, command, answer),
+        }
+    }
+
+    /// Carries a command out if it is a plain `Set` of a key that has a live string of the same
+    /// shape. Nothing is to be freed, counted or evicted then.
+    #[inline(always)]
+    fn set_in_place(
+        &mut self,
+        lookup: Lookup,
+        version: Version,
+        command: &Command<'_>,
+    ) -> Option<Effect> {
         if let Operation::Set { value, flags, condition, expiry, return_old } = command.operation
             && condition == SetCondition::Always
             && expiry != Expiry::Keep
@@ -140,30 +166,20 @@ impl Store {
             && let Life::Until(deadline) = self.life(expiry, NO_DEADLINE)
             && let content =
                 (Content { version, flags, deadline, key: command.key, value: [value, &[]] })
-            && self.set_in_place(lookup, &content)
+            && let Some(written) = self.find_again(lookup, command.key)
+            && self.entries.can_overwrite(written, &content)
+            && self.entries.deadline(written) > self.stamp.0
+            && Kind::of_flags(self.entries.flags(written)).is_none()
+            && !self.is_too_large(command.key, value.len())
         {
-            let effect = Effect { flags, version, number: 1, deadline, ..Effect::bare(Status::Ok) };
-            return self.outcome(&effect);
+            self.overwrite(written, &content);
+            let done = Effect::bare(Status::Ok);
+            return Some(Effect { flags, version, number: 1, deadline, written, ..done });
         }
-        self.apply_any(lookup, version, command, answer)
+        None
     }
 
-    /// Writes over a live string of the same shape, if that is what the key has. Nothing is to be
-    /// freed, counted or evicted then. Returns whether it did.
-    #[inline(always)]
-    fn set_in_place(&mut self, lookup: Lookup, content: &Content<'_>) -> bool {
-        let Some(entry) = self.find_again(lookup, content.key) else { return false };
-        let is_possible = self.entries.can_overwrite(entry, content)
-            && self.entries.deadline(entry) > self.stamp.0
-            && Kind::of_flags(self.entries.flags(entry)).is_none()
-            && !self.is_too_large(content.key, content.value[0].len());
-        if is_possible {
-            self.overwrite(entry, content);
-        }
-        is_possible
-    }
-
-    /// The way that every command can take.
+    /// The way that every such command can take.
     #[inline(never)]
     pub(super) fn apply_any(
         &mut self,
@@ -172,13 +188,15 @@ impl Store {
         command: &Command<'_>,
         answer: Answer,
     ) -> Outcome<'_> {
-        let bytes_max = self.bytes.max(self.bytes_max + self.excess_bytes_max);
-        let effect = match command.operation {
-            Operation::Transaction { commands } => self.transact(version, commands, answer),
-            _ => self.carry_out(lookup, version, command, answer),
-        };
+        let bytes_max = self.bytes_max_behind_command();
+        let effect = self.carry_out(lookup, version, command, answer);
         self.make_room(bytes_max, effect.written);
         self.outcome(&effect)
+    }
+
+    /// Down to how many bytes the next command evicts.
+    fn bytes_max_behind_command(&self) -> u64 {
+        self.bytes.max(self.bytes_max + self.excess_bytes_max)
     }
 
     #[inline(always)]
@@ -196,99 +214,6 @@ impl Store {
                 Source::Parting => Some(&self.parting),
             },
         }
-    }
-
-    /// Applies the commands of a transaction, up to the first expectation that does not hold.
-    /// Nothing is evicted between them: what one has found there, the next one finds.
-    fn transact(&mut self, first: Version, mut encoded: &[u8], answer: Answer) -> Effect {
-        let stamp = self.stamp;
-        let mut searches = Searches::default();
-        // Bytes of answers, whether they were kept or not.
-        let mut answered = 0;
-        let mut answers = Answers::default();
-        let mut written = Address::NONE;
-        let mut version = first;
-        let mut warmed = first;
-        while let Ok((command, length)) = Command::decode(encoded) {
-            if version >= warmed && length < encoded.len() {
-                self.warm_writes(Keys::of(encoded));
-                warmed = Version(version.0 + WARM_COMMANDS_MAX as u64);
-            }
-            encoded = &encoded[length..];
-            if !searches.admit(self, &command) {
-                answers.push(&Outcome::bare(Status::Overloaded), answer);
-                version = Version(version.0 + 1);
-                continue;
-            }
-            if !command.operation.is_read() {
-                let effect = match Movement::of(&command, encoded) {
-                    None => self.carry_out(self.look_up(command.key), version, &command, answer),
-                    Some((movement, length)) => {
-                        encoded = &encoded[length..];
-                        let effect = self.move_element(version, &movement);
-                        version = Version(version.0 + 1);
-                        effect
-                    }
-                };
-                written = effect.written;
-                if !matches!(command.operation, Operation::Expect { .. }) {
-                    answers.push(&self.outcome(&effect), answer);
-                } else if effect.status != Status::Ok {
-                    return effect;
-                }
-            } else if answered > ANSWERED_BYTES_MAX {
-                answers.push(&Outcome::bare(Status::AnswersTooLong), answer);
-            } else if answer == Answer::Wanted
-                && let ReadOutcome::Done(outcome) = self.read(&command, stamp)
-            {
-                answered += answer_bytes(outcome.status, outcome.value);
-                answers.push(&outcome, answer);
-            }
-            version = Version(version.0 + 1);
-        }
-        self.parting = answers.into_encoded();
-        Effect { value: Source::Parting, written, ..Effect::bare(Status::Ok) }
-    }
-
-    /// Runs the reads of a transaction, unless one of their keys is due.
-    #[inline(never)]
-    pub(super) fn read_together(&mut self, encoded: &[u8], running: Millis) -> ReadOutcome<'_> {
-        let mut looked_at = 0;
-        let keys = Keys::of(encoded);
-        let mut ahead = Ahead::new(keys.clone(), keys.take(2).count());
-        for command in transaction::each(encoded) {
-            looked_at += LOOKUP_BYTES;
-            let Some(entry) = self.find_again(ahead.next_read(self), command.key) else { continue };
-            if (self.stamp.0 + 1..=running.0).contains(&self.entries.deadline(entry)) {
-                return ReadOutcome::Due;
-            }
-            if let Operation::Examine { question, .. } = command.operation {
-                let length = self.entries.get(entry).value().len();
-                looked_at += Question::decode(question).map_or(0, |asked| asked.bytes_max(length));
-            }
-        }
-        let (mut searches, mut answers, mut answered) =
-            (Searches::default(), Answers::default(), 0);
-        for command in transaction::each(encoded) {
-            if !searches.admit(self, &command) {
-                answers.push(&Outcome::bare(Status::Overloaded), Answer::Wanted);
-            } else if answered > ANSWERED_BYTES_MAX {
-                answers.push(&Outcome::bare(Status::AnswersTooLong), Answer::Wanted);
-            } else {
-                let ReadOutcome::Done(outcome) = self.read(&command, running) else {
-                    return ReadOutcome::Due;
-                };
-                answered += answer_bytes(outcome.status, outcome.value);
-                answers.push(&outcome, Answer::Wanted);
-            }
-        }
-        self.parting = answers.into_encoded();
-        let number = (looked_at + answered) as u64 + searches.bytes();
-        ReadOutcome::Done(Outcome {
-            number,
-            value: Some(&self.parting),
-            ..Outcome::bare(Status::Ok)
-        })
     }
 
     /// Carries out a command that is not a transaction.

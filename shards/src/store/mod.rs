@@ -42,7 +42,7 @@ mod tests;
 mod touches;
 mod warm;
 
-pub use apply::{Image, Searches};
+pub use apply::{Image, Searches, Steps};
 pub use clock::ShardClock;
 pub(crate) use digest::{absorb, hash_bytes};
 pub(crate) use numbers::parse_signed;

@@ -18,10 +18,10 @@ use super::{
 use crate::contract::CoreConfig;
 use crate::defect::{self, Defect};
 use crate::entry::EntryReader;
-use crate::ids::{Formation, Index, ShardId, Term, Version};
+use crate::ids::{Formation, Index, ShardId, Term};
 use crate::raft_log::{EntryRef, FORMATION};
 use crate::reader::Reader;
-use crate::store::{Ahead, Answer, Restorer, SnapshotProgress, Store, StoreSettings};
+use crate::store::{Restorer, SnapshotProgress, Store, StoreSettings};
 use crate::upkeep;
 
 /// A segment as it was found.
@@ -466,13 +466,7 @@ impl RecoveredReplica {
     fn replay_commands(&mut self, epoch: u64, entry: &EntryRef<'_>) -> Result<(), String> {
         let reader = EntryReader::new(entry.data)
             .map_err(|error| format!("entry {} cannot be read: {error}", entry.index))?;
-        upkeep::begin_entry(&mut self.store, reader.opening(), reader.work());
-        let mut ahead = Ahead::new(reader.keys(), reader.len());
-        for (ordinal, command) in reader.commands().enumerate() {
-            let version = Version::new(epoch, Index(entry.index), ordinal);
-            let lookup = ahead.next_write(&self.store);
-            self.store.apply_with(lookup, version, &command, Answer::Unwanted);
-        }
+        upkeep::replay(&mut self.store, &reader, epoch, Index(entry.index));
         Ok(())
     }
 
@@ -518,7 +512,7 @@ fn new_keys_at_most(entries: &VecDeque<EntryRef<'_>>, commit: u64) -> usize {
     let bytes: usize = committed().map(|entry| entry.data.len()).sum();
     let (mut sample_bytes, mut sample_commands) = (0, 0);
     for entry in entries.iter().step_by(entries.len() / SAMPLED_ENTRIES + 1) {
-        let commands = EntryReader::new(entry.data).map_or(0, |reader| reader.len());
+        let commands = EntryReader::new(entry.data).map_or(0, |reader| reader.work());
         sample_commands += commands;
         sample_bytes += entry.data.len();
     }

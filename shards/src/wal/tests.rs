@@ -146,11 +146,7 @@ impl Expected {
         let mut store = crate::store::Store::new(crate::store::StoreSettings::of(&config()));
         for entry in self.entries.iter().filter(|e| e.index <= applied) {
             let reader = crate::entry::EntryReader::new(&entry.data).expect("an entry");
-            crate::upkeep::begin_entry(&mut store, reader.opening(), reader.len());
-            for (ordinal, command) in reader.commands().enumerate() {
-                let version = crate::ids::Version::new(3, Index(entry.index), ordinal);
-                store.apply(version, &command, crate::store::Answer::Unwanted);
-            }
+            crate::upkeep::replay(&mut store, &reader, 3, Index(entry.index));
         }
         assert_eq!(replica.store.digest(), store.digest(), "shard {shard} at {applied}");
     }
@@ -245,11 +241,7 @@ impl Play {
         let mut store = crate::store::Store::new(crate::store::StoreSettings::of(&config()));
         for entry in expected.entries.iter().filter(|entry| entry.index <= commit) {
             let reader = crate::entry::EntryReader::new(&entry.data).expect("an entry");
-            crate::upkeep::begin_entry(&mut store, reader.opening(), reader.len());
-            for (ordinal, command) in reader.commands().enumerate() {
-                let version = crate::ids::Version::new(3, Index(entry.index), ordinal);
-                store.apply(version, &command, crate::store::Answer::Unwanted);
-            }
+            crate::upkeep::replay(&mut store, &reader, 3, Index(entry.index));
         }
         let mut snapshot = Vec::new();
         store.snapshot(&mut snapshot);
@@ -605,7 +597,7 @@ fn a_new_operation_code_comes_with_a_new_format_of_the_log() {
     };
     assert_eq!(
         ((0..=u8::MAX).filter(is_known).count(), super::FORMAT_VERSION),
-        (27, 5),
+        (27, 6),
         "an older program takes an unknown code in a log of its own format for damage"
     );
 }

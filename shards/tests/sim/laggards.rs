@@ -64,7 +64,7 @@ pub struct Play {
     pub stage: Stage,
     /// The node that clients write to.
     pub door: u16,
-    /// Whether they write a sixteenth of a value instead, as a transaction, which is an entry.
+    /// Whether they write a sixteenth of a value instead, as a transaction that is an entry.
     writes_transactions: bool,
     /// Whether they write to the first shard only.
     pub is_first_hot: bool,
@@ -182,8 +182,11 @@ impl Play {
         let mut commands = Vec::new();
         if self.writes_transactions {
             command.encode(&mut commands);
-            command =
-                Command { key: b"", operation: Operation::Transaction { commands: &commands } };
+            // With a key it is an entry of its own, so that very many are under way.
+            command = Command {
+                key: b"alone",
+                operation: Operation::Transaction { commands: &commands },
+            };
         }
         let token = Token { connection: OUTSIDERS, sequence: self.sequence, part: 0 };
         let mut batch = RequestBatch::default();

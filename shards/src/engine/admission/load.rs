@@ -132,8 +132,5 @@ impl Scale {
 
 /// For how many reads an encoded one counts.
 fn keys_of(encoded: &[u8]) -> usize {
-    match has_encoded_commands(encoded).then(|| Command::decode(encoded)) {
-        Some(Ok((command, _))) => transaction::count(command.value()),
-        _ => 1,
-    }
+    if has_encoded_commands(encoded) { transaction::count(encoded) } else { 1 }
 }

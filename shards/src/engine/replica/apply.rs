@@ -18,10 +18,10 @@ use crate::defect::{self, Defect};
 use crate::engine::reads::{ReadBatch, Runnable};
 use crate::engine::{Courier, Parcel};
 use crate::entry::EntryReader;
-use crate::ids::{Index, Millis, Term, Version};
+use crate::ids::{Index, Millis, Term};
 use crate::raft_log::EntryRef;
 use crate::reply::Status;
-use crate::store::{Ahead, Answer, Lookup, Opening, ReadOutcome, prefetch_bytes};
+use crate::store::{Answer, Lookup, Opening, ReadOutcome, prefetch_bytes};
 use crate::upkeep;
 
 /// An entry has left the processor's caches by the time that it is committed. Behind so many bytes
@@ -216,15 +216,13 @@ impl Replica {
         self.begin_entry(now, &reader);
         let epoch = self.formation.as_ref().map_or(0, |formation| formation.epoch);
         let view = self.view();
-        let mut ahead = Ahead::new(reader.keys(), reader.len());
+        let mut steps = reader.steps(epoch, index);
         // Through an adapter of iterators each command would be put together and then moved.
         let mut commands = reader.commands();
         let Some(own) = own else {
-            for ordinal in 0..reader.len() {
+            for _ in 0..reader.len() {
                 let Some(command) = commands.next() else { break };
-                let lookup = ahead.next_write(&self.store);
-                let version = Version::new(epoch, index, ordinal);
-                self.store.apply_with(lookup, version, &command, Answer::Unwanted);
+                self.store.apply_next(&mut steps, &command, Answer::Unwanted);
             }
             self.operations += reader.work() as u64;
             return Ok(());
@@ -236,31 +234,24 @@ impl Replica {
         let mut reads_ahead = own.riders.batch().ahead();
         let mut riders = own.riders.iter();
         let mut rider = riders.next();
-        for ordinal in 0..reader.len() {
+        for place in 0..reader.len() {
             let Some(command) = commands.next() else { break };
-            let lookup = ahead.next_write(&self.store);
             while let Some((position, parcel)) = rider
-                && position <= ordinal
+                && position <= place
             {
                 let lookup = reads_ahead.next_read(&self.store);
                 self.run_read(lookup, reader.stamp(), &parcel, None, courier);
                 rider = riders.next();
             }
-            let version = Version::new(epoch, index, ordinal);
-            let is_swapped = defect::is(Defect::SwappedReplies) && ordinal ^ 1 < reader.len();
-            let whose = if is_swapped { ordinal ^ 1 } else { ordinal };
-            match own.waiting.at(whose) {
-                Some((origin, _)) if self.can_tell(&command.operation) => {
-                    let outcome = self.store.apply_with(lookup, version, &command, Answer::Wanted);
-                    courier.deliver(self.shard, view, origin, &outcome, &command.operation);
-                }
-                Some((origin, _)) => {
-                    self.store.apply_with(lookup, version, &command, Answer::Unwanted);
-                    courier.fail(self.shard, view, &[origin], Status::ReplicaStopped);
-                }
-                None => {
-                    self.store.apply_with(lookup, version, &command, Answer::Unwanted);
-                }
+            let is_swapped = defect::is(Defect::SwappedReplies) && place ^ 1 < reader.len();
+            let whose = if is_swapped { place ^ 1 } else { place };
+            let origin = own.waiting.at(whose).map(|(origin, _)| origin);
+            let told = origin.filter(|_| self.can_tell(&command.operation));
+            let answer = if told.is_some() { Answer::Wanted } else { Answer::Unwanted };
+            let outcome = self.store.apply_next(&mut steps, &command, answer);
+            match told {
+                Some(to) => courier.deliver(self.shard, view, to, &outcome, &command.operation),
+                None => courier.fail(self.shard, view, origin.as_slice(), Status::ReplicaStopped),
             }
         }
         for (_, parcel) in rider.into_iter().chain(riders) {

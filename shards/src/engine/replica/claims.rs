@@ -9,6 +9,7 @@
 //! transaction make that right.
 //!
 //! Invariants:
+//! - A claim and a release are each the only command of their entry.
 //! - Nothing but a release changes its place among what is gathered, and that before a read can
 //!   ride on it.
 //! - However many claims there are, a write waits for them no longer than [`WAIT_MAX`] and a tick.
@@ -131,7 +132,7 @@ impl Replica {
     }
 }
 
-/// If an entry is a transaction: its key, and who has sent it.
+/// If an entry begins with a transaction: its key, and who has sent it.
 fn transaction_of(gathered: &Gathered) -> Option<(&[u8], Claimant)> {
     let key = key_of_transaction(gathered.builder.encoded())?;
     Some((key, claimant(gathered.waiting.at(0)?.0)))

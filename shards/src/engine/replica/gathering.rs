@@ -71,13 +71,13 @@ impl Gathered {
         let Ok(reader) = EntryReader::new(&entry) else { return };
         let mut riders = self.riders.iter().peekable();
         let mut encoded = Vec::new();
-        for (ordinal, command) in reader.commands().enumerate() {
-            while let Some((_, parcel)) = riders.next_if(|(position, _)| *position <= ordinal) {
+        for (place, command) in reader.commands().enumerate() {
+            while let Some((_, parcel)) = riders.next_if(|(position, _)| *position <= place) {
                 visit(&parcel);
             }
             encoded.clear();
             command.encode(&mut encoded);
-            if let Some((origin, deadline)) = self.waiting.at(ordinal) {
+            if let Some((origin, deadline)) = self.waiting.at(place) {
                 visit(&Parcel { origin, ordered, is_read: false, command: &encoded, deadline });
             }
         }

@@ -327,7 +327,7 @@ impl Replica {
     }
 
     /// Whether a follower is heard of, and has what is old. What is not committed does not count
-    /// against it: transactions are an entry each, and thousands may be under way.
+    /// against it: costly commands are an entry each, and thousands may be under way.
     pub(super) fn keeps_up(&self, id: u64) -> bool {
         let last = self.raw.raft.raft_log.last_index();
         // raft-rs' own mark of activity is cleared in every election timeout, and says little.

@@ -5,8 +5,8 @@ use raft::eraftpb::EntryType;
 use super::Replica;
 use crate::engine::Courier;
 use crate::entry::EntryReader;
-use crate::ids::{Index, NodeId, ReplicaId, Term, Version};
-use crate::store::{Answer, ShardClock, Store, StoreSettings};
+use crate::ids::{Index, NodeId, ReplicaId, Term};
+use crate::store::{ShardClock, Store, StoreSettings};
 use crate::upkeep;
 
 impl Replica {
@@ -61,11 +61,7 @@ impl Replica {
                     return Err("an entry of its log cannot be read");
                 };
                 clock.follow(reader.stamp(), grew_at);
-                upkeep::begin_entry(store, reader.opening(), reader.work());
-                for (ordinal, command) in reader.commands().enumerate() {
-                    let version = Version::new(epoch, Index(entry.index), ordinal);
-                    store.apply(version, &command, Answer::Unwanted);
-                }
+                upkeep::replay(store, &reader, epoch, Index(entry.index));
             }
             Ok(())
         })?;

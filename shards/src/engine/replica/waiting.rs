@@ -42,15 +42,15 @@ impl Waiting {
         self.earliest
     }
 
-    /// Who waits for the command at `ordinal`, and until when.
-    pub(super) fn at(&self, ordinal: usize) -> Option<(Origin, Nanos)> {
-        let &(origin, deadline) = self.origins.get(ordinal)?;
+    /// Who waits for the command at `place`, and until when.
+    pub(super) fn at(&self, place: usize) -> Option<(Origin, Nanos)> {
+        let &(origin, deadline) = self.origins.get(place)?;
         origin.map(|origin| (origin, deadline))
     }
 
-    /// Takes out who waits for the command at `ordinal`.
-    pub(super) fn take_at(&mut self, ordinal: usize) -> Option<Origin> {
-        self.origins.get_mut(ordinal)?.0.take()
+    /// Takes out who waits for the command at `place`.
+    pub(super) fn take_at(&mut self, place: usize) -> Option<Origin> {
+        self.origins.get_mut(place)?.0.take()
     }
 
     /// All who wait.

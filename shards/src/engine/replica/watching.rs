@@ -14,6 +14,7 @@ use crate::contract::Watched;
 use crate::engine::Courier;
 use crate::entry::EntryReader;
 use crate::store::ReadOutcome;
+use crate::transaction;
 
 impl Replica {
     /// Begins or ends to watch a key. Returns what it has, if that begins.
@@ -52,11 +53,7 @@ impl Replica {
                 note(&command);
                 continue;
             };
-            let mut rest = commands;
-            while let Ok((command, length)) = Command::decode(rest) {
-                note(&command);
-                rest = &rest[length..];
-            }
+            transaction::each(commands).for_each(|command| note(&command));
         }
         for (key, Change { pops, added }) in changed {
             let watched = Watched { pops, ..self.look_at(&key) };

@@ -20,7 +20,9 @@ impl Replica {
             let data = self.log.take_data(&mut entry).and_then(|mut data| data.pop());
             let data = data.unwrap_or_default();
             let Ok(reader) = EntryReader::new(&data) else { continue };
-            for (ordinal, command) in reader.commands().enumerate() {
+            let is_one_step =
+                |command: &Command<'_>| !matches!(command.operation, Operation::Transaction { .. });
+            for (ordinal, command) in reader.commands().take_while(is_one_step).enumerate() {
                 let is_plain = matches!(
                     command.operation,
                     Operation::Set {

@@ -25,8 +25,9 @@ pub(super) fn version_at(index: Index, ordinal: usize) -> Version {
 pub(super) fn apply_entry(store: &mut Store, index: Index, bytes: &[u8], answer: Answer) {
     let entry = EntryReader::new(bytes).expect("an entry of our own");
     store.begin_entry(entry.opening());
-    for (ordinal, command) in entry.commands().enumerate() {
-        store.apply(version_at(index, ordinal), &command, answer);
+    let mut steps = entry.steps(version_at(index, 0).epoch(), index);
+    for command in entry.commands() {
+        store.apply_next(&mut steps, &command, answer);
     }
 }
 

@@ -5,6 +5,7 @@ use crate::collections::{Action, Call, Kind, push_element};
 use crate::command::{
     Command, End, ExpireCondition, Expiry, Operation, SetCondition, VALUE_BYTES_MAX,
 };
+use crate::entry::{EntryBuilder, EntryReader};
 use crate::ids::{Index, Millis, Version};
 use crate::reply::{Status, Token};
 use crate::store::{Answer, Opening, ReadOutcome, Store, StoreSettings};
@@ -102,6 +103,69 @@ fn a_transaction_does_what_its_commands_do_one_after_the_other() {
         assert_eq!(unseen.digest(), single.digest(), "it matters whether somebody waits");
     }
     assert!(single.evicted() == 0 && single.expired() > 0);
+}
+
+/// An encoded write and its number of steps. Most are transactions, of which some fail at their
+/// beginning, and some move an element in two steps at once.
+fn some_write(random: &mut Random) -> (Vec<u8>, usize) {
+    let [mut push, take, receive] = [Action::Push, Action::Move, Action::Receive].map(|action| {
+        let mut call = Vec::new();
+        Call::new(Kind::List, action).encode(&mut call);
+        call
+    });
+    push_element(&mut push, b"element");
+    let writes = [
+        set(b"17"),
+        set(&[b'x'; 200]),
+        Operation::Increment { delta: 5 },
+        Operation::Delete { version: Version(0), return_old: true },
+        Operation::Change { call: &push },
+    ];
+    let mut operations = Vec::new();
+    if random.once_in(4) {
+        operations.push(Operation::Expect { version: Version(0), expires_at: None });
+    }
+    for _ in 0..random.pick(&[0, 1, 2, 3, 40]) {
+        match random.below(5) {
+            0 => operations.extend([&take, &receive].map(|call| Operation::Change { call })),
+            1 => operations.push(Operation::Get { peek: true }),
+            _ => operations.push(random.pick(&writes)),
+        }
+    }
+    operations.push(random.pick(&writes));
+    let mut commands = Vec::new();
+    for &operation in &operations {
+        command(&random.below(60).to_string(), operation).encode(&mut commands);
+    }
+    match operations.len() {
+        1 => (commands, 1),
+        steps => (encoded(&[command("", Operation::Transaction { commands: &commands })]), steps),
+    }
+}
+
+#[test]
+fn transactions_that_share_an_entry_do_what_each_does_alone_and_with_versions_of_their_own() {
+    let mut random = Random(61);
+    let [mut shared, mut replayed, mut alone] = [(); 3].map(|()| Store::new(settings(3_000)));
+    let mut failures = 0;
+    for index in (1..400).map(Index) {
+        let writes: Vec<_> = (0..=random.below(12)).map(|_| some_write(&mut random)).collect();
+        let mut builder = EntryBuilder::new();
+        writes.iter().for_each(|(write, _)| builder.push(write));
+        let bytes = builder.finish(Opening::default());
+        let entry = EntryReader::new(&bytes).expect("an entry");
+        crate::upkeep::replay(&mut replayed, &entry, 1, index);
+        let (mut steps, mut ordinal) = (entry.steps(1, index), 0);
+        for (command, (_, count)) in entry.commands().zip(&writes) {
+            let expected = alone.apply(Version::new(1, index, ordinal), &command, Answer::Wanted);
+            assert_eq!(shared.apply_next(&mut steps, &command, Answer::Wanted), expected);
+            failures += usize::from(expected.status == Status::ConditionFailed);
+            ordinal += count;
+        }
+        assert_eq!([shared.digest(), replayed.digest()], [alone.digest(); 2], "entry {index}");
+        shared.check();
+    }
+    assert!(failures > 0 && shared.evicted() > 0, "the commands were too tame");
 }
 
 #[test]
