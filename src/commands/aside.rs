@@ -11,9 +11,8 @@ use proto::notes::Call;
 use proto::resp::Version;
 use proto::resp::request::{Parsed, RequestParser};
 use shards::command::{Command, Operation};
-use shards::ids::ShardId;
 use shards::reply::{Replies, Reply, Token};
-use shards::request::RequestBatch;
+use shards::request::{Request, RequestBatch};
 
 use crate::commands::{Execution, execute_now, table};
 use crate::pubsub::Asked;
@@ -33,31 +32,34 @@ pub struct Aside {
 }
 
 impl Aside {
-    /// A place for the commands of `connection`, which has been set to `settings`.
-    pub fn new(connection: &Connection, settings: &RespSettings) -> Self {
-        let (peer, client) = (connection.peer(), connection.client_slot());
+    /// A place for commands of nobody in particular, with replies in this version.
+    pub fn new(version: Version) -> Self {
+        let nowhere = SocketAddr::from(([0, 0, 0, 0], 0));
         // Who leads what was asked before, and matters again when the whole is sent.
-        let mut aside = Connection::new(0, PortKind::AnyCore, peer, client, Rc::default());
-        aside.replies.set_peeking(connection.replies.is_peeking());
+        let port = PortKind::AnyCore;
         Aside {
-            connection: aside,
-            settings: RespSettings {
-                version: settings.version,
-                is_aside: true,
-                ..RespSettings::default()
-            },
+            connection: Connection::new(0, port, nowhere, ClientSlot::NOBODY, Rc::default()),
+            settings: RespSettings { version, is_aside: true, ..RespSettings::default() },
             parser: RequestParser::default(),
             asked: RequestBatch::default(),
             called: Asked::default(),
         }
     }
 
-    /// A place for commands of nobody in particular, with replies in this version.
-    pub fn detached(version: Version) -> Self {
-        let nowhere = SocketAddr::from(([0, 0, 0, 0], 0));
-        let port = PortKind::AnyCore;
-        let connection = Connection::new(0, port, nowhere, ClientSlot::NOBODY, Rc::default());
-        Aside::new(&connection, &RespSettings { version, ..RespSettings::default() })
+    /// The next commands are those of `connection`, which has been set to `settings`.
+    pub fn stand_in_for(&mut self, connection: &Connection, settings: &RespSettings) {
+        self.settings.version = settings.version;
+        self.connection.replies.set_peeking(connection.replies.is_peeking());
+    }
+
+    /// Whether nothing is left of the commands that have run here, so that another client's may.
+    pub fn is_vacant(&self) -> bool {
+        let replies = &self.connection.replies;
+        self.connection.wants_input()
+            && self.asked.is_empty()
+            && !replies.needs_engine()
+            && replies.slots_len() == 0
+            && replies.buffered_bytes() == 0
     }
 
     /// Carries out requests, one behind the other in `requests`.
@@ -97,22 +99,29 @@ impl Aside {
         calls.filter_map(|(token, call)| Some((token?, call))).collect()
     }
 
-    /// What the engine was asked, in order, as transactions may have it, and of which shard.
-    pub fn asked(&self) -> impl Iterator<Item = (ShardId, Token, Command<'_>)> {
-        self.asked.requests().iter().filter_map(|request| {
-            let (command, _) = Command::decode(self.asked.command_bytes(request)).ok()?;
-            let operation = match command.operation {
-                // Nothing could be asked behind the start of a value.
-                Operation::GetStart { peek, .. } => Operation::Get { peek },
-                operation => operation,
-            };
-            Some((request.shard, request.token, Command { operation, ..command }))
-        })
+    /// What the engine was asked, in order.
+    pub fn asked(&self) -> &[Request] {
+        self.asked.requests()
     }
 
-    /// Gives back what [`asked`](Self::asked) takes. The answers can still be given.
-    pub fn forget_asked(&mut self) {
-        self.asked = RequestBatch::default();
+    /// The command of one of those, as transactions may have it.
+    pub fn command_of(&self, request: &Request) -> Option<Command<'_>> {
+        let (command, _) = Command::decode(self.asked.command_bytes(request)).ok()?;
+        let operation = match command.operation {
+            // Nothing could be asked behind the start of a value.
+            Operation::GetStart { peek, .. } => Operation::Get { peek },
+            operation => operation,
+        };
+        Some(Command { operation, ..command })
+    }
+
+    /// Forgets what was [`asked`](Self::asked), and gives back the memory of more than
+    /// `kept_bytes_max`. The answers can still be given.
+    pub fn forget_asked(&mut self, kept_bytes_max: usize) {
+        match self.asked.bytes_len() <= kept_bytes_max {
+            true => self.asked.clear(),
+            false => self.asked = RequestBatch::default(),
+        }
     }
 
     /// Lets `run` carry out what was asked, and takes the replies that it adds.
@@ -122,8 +131,9 @@ impl Aside {
         mut run: impl FnMut(Token, &Command<'_>, &mut Replies),
     ) {
         let mut replies = Replies::default();
-        for (_, token, command) in self.asked() {
-            run(token, &command, &mut replies);
+        for request in self.asked() {
+            let Some(command) = self.command_of(request) else { continue };
+            run(request.token, &command, &mut replies);
         }
         self.asked.clear();
         for reply in &replies.headers {

@@ -79,7 +79,8 @@ impl Execution<'_, '_> {
         shard: ShardId,
         commands: impl Iterator<Item = Command<'k>>,
     ) -> bool {
-        let mut encoded = Vec::with_capacity(self.request.len().min(TRANSACTION_BYTES_MAX));
+        let mut encoded = self.context.buffers.take_for(self.request.len());
+        encoded.reserve(self.request.len().min(TRANSACTION_BYTES_MAX));
         let mut only_reads = true;
         for command in commands {
             only_reads &= command.operation.is_read();
@@ -93,6 +94,7 @@ impl Execution<'_, '_> {
             false => Operation::Transaction { commands: &encoded },
         };
         self.request(Shape::Together(summary), shard, b"", operation);
+        self.context.buffers.give(encoded);
         true
     }
 }

@@ -1,7 +1,7 @@
 //! WATCH, MULTI, EXEC and DISCARD: commands that are carried out together or not at all.
 //!
-//! What follows MULTI is queued as it came. EXEC runs it [aside](Aside), which yields what each
-//! command asks of the engine; all of that goes to the shard as one
+//! What follows MULTI is queued as it came. EXEC runs it [aside](super::aside), which yields what
+//! each command asks of the engine; all of that goes to the shard as one
 //! [transaction](shards::transaction), whose answers become the replies. WATCH notes the versions
 //! of keys, and the transaction begins with the expectation that they still have them. The
 //! connection goes on while it is under way, as it does with any request (`commit`).
@@ -16,6 +16,7 @@
 
 mod absent;
 mod commit;
+mod parts;
 
 use std::collections::BTreeSet;
 
@@ -27,7 +28,6 @@ use shards::ids::{ShardId, Version};
 use shards::reply::{Reply, Status, Token};
 use shards::transaction::{TRANSACTION_BYTES_MAX, TRANSACTION_COMMANDS_MAX};
 
-use crate::commands::aside::Aside;
 use crate::commands::render::Shape;
 use crate::commands::scripts::rounds::Program;
 use crate::commands::table::{ALONE, CommandSpec, Group, MOVABLE_KEYS, ONE_SLOT, SCRIPTED, TAKES};
@@ -38,8 +38,7 @@ use crate::session::replies::ReplyQueue;
 use crate::session::resp::{NextCommand, RespSettings};
 use crate::session::{Company, Connection, PortKind};
 use absent::AbsentKeys;
-pub use commit::Commit;
-use commit::Parts;
+pub use commit::{Commit, SpareCommits};
 
 /// What a connection has between WATCH or MULTI and the end of the transaction.
 #[derive(Debug, Default)]
@@ -62,6 +61,8 @@ pub struct Transaction {
 
 /// Bytes of the requests that a connection may queue.
 const QUEUED_BYTES_MAX: usize = 16 << 20;
+/// Most queue no more, and so need not grow with each command.
+const USUAL_QUEUED_BYTES: usize = 256;
 /// Commands without keys that make sense in a transaction.
 const KEYLESS: &[&str] = &["ping", "echo", "time", "select", "unwatch", "publish", "spublish"];
 
@@ -102,6 +103,9 @@ pub(super) fn queue(
         Some("watch") => execution.error("ERR WATCH inside MULTI is not allowed"),
         _ if may_queue(execution, spec, arguments) => {
             let transaction = execution.connection.transaction.get_or_insert_default();
+            if transaction.queued.is_empty() {
+                transaction.queued.reserve(USUAL_QUEUED_BYTES);
+            }
             transaction.queued.extend_from_slice(execution.request);
             transaction.queued_count += 1;
             execution.answer(|out, _| encode::simple(out, "QUEUED"));
@@ -233,16 +237,7 @@ pub(super) fn execute(execution: &mut Execution<'_, '_>, _: Arguments<'_>) {
     if transaction.has_scripts {
         return run_as_script(execution, transaction);
     }
-    let mut aside = Aside::new(execution.connection, execution.settings);
-    aside.run(&transaction.queued, execution.context);
-    let parts = Parts::gather(shard, transaction.expectations, &mut aside);
-    if !parts.are_sound() || aside.has_errand() {
-        return execution.error(errors::TRANSACTION_TOO_LARGE);
-    }
-    if parts.may_grow_too_much(execution.context.facts.value_bytes_max) {
-        return execution.error(errors::TRANSACTION_GROWS_TOO_MUCH);
-    }
-    commit::begin(execution, parts, aside, transaction.queued_count);
+    commit::begin(execution, shard, &transaction);
 }
 
 /// Carries out a transaction in which there are scripts.

@@ -10,6 +10,7 @@ use shards::request::RequestBatch;
 
 use crate::cluster_map::ClusterMap;
 use crate::commands::scripts::rounds::Rounds;
+use crate::commands::transactions::SpareCommits;
 use crate::config::NodeConfig;
 use crate::passwords::Passwords;
 use crate::pubsub::PubSub;
@@ -196,6 +197,8 @@ pub struct BufferPool {
     /// Their capacity together.
     buffers_bytes: usize,
     large: Vec<Vec<u8>>,
+    /// The same for what transactions need.
+    pub commits: SpareCommits,
 }
 
 /// Size of a new buffer, in bytes.

@@ -139,11 +139,11 @@ impl Pipelined {
 
 impl Connection {
     /// Keeps a transaction whose parts were just sent.
-    pub fn add_commit(&mut self, commit: Commit, context: &mut SessionContext<'_>) {
+    pub fn add_commit(&mut self, commit: Box<Commit>, context: &mut SessionContext<'_>) {
         let pipelined = self.pipelined.get_or_insert_with(|| Pipelined::new(&self.replies));
         let (sequence, bytes) = (commit.sequence(), commit.message_bytes());
         pipelined.answer_bytes += commit.answer_bytes();
-        pipelined.commits.push_back(Box::new(commit));
+        pipelined.commits.push_back(commit);
         if bytes > 0 {
             pipelined.wait(Waiting { sequence, bytes, alone: None });
             self.release_messages(context.pubsub, context.buffers);

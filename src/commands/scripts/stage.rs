@@ -19,7 +19,9 @@ use shards::reply::{Reply, Status};
 use shards::store::{
     Answer, Image, Opening, Outcome, ReadOutcome, SHARD_BYTES_MAX, Searches, Store, StoreSettings,
 };
-use shards::transaction::{TRANSACTION_BYTES_MAX, TRANSACTION_COMMANDS_MAX, answers, next_step};
+use shards::transaction::{
+    TRANSACTION_BYTES_MAX, TRANSACTION_COMMANDS_MAX, answers, each, next_step,
+};
 
 use super::rounds::{FOUND_BYTES_MAX, Job, Native, Program};
 use crate::commands::aside::Aside;
@@ -101,7 +103,7 @@ impl<'f> Stage<'f> {
         Stage {
             found,
             store: copy(found, spare, context),
-            aside: Aside::detached(Resp::Resp2),
+            aside: Aside::new(Resp::Resp2),
             effects: Vec::new(),
             outcomes: Vec::new(),
             searches: Some(Searches::default()),
@@ -128,7 +130,7 @@ impl<'f> Stage<'f> {
         let noted = std::mem::take(&mut self.effects);
         let (mut dated, mut endangered, mut dates) =
             (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-        for Command { key, operation } in commands(&noted) {
+        for Command { key, operation } in each(&noted) {
             if let Operation::TakeOver { from, .. } = operation
                 && dated.contains(from)
             {
@@ -142,7 +144,7 @@ impl<'f> Stage<'f> {
             }
         }
         let stamp = self.store.stamp();
-        for mut command in commands(&noted) {
+        for mut command in each(&noted) {
             if let Operation::Set { expiry, .. } | Operation::Expire { expiry, .. } =
                 &mut command.operation
                 && let Expiry::At(date) = *expiry
@@ -193,7 +195,7 @@ impl<'f> Stage<'f> {
             }
             Program::Transaction { count, .. } => {
                 // Scripts get the replies to their commands in RESP2, and apart from these.
-                let mut inner = std::mem::replace(&mut self.aside, Aside::detached(job.version));
+                let mut inner = std::mem::replace(&mut self.aside, Aside::new(job.version));
                 let played = self.play_transaction(scripts, job, *count, &mut inner, context);
                 self.aside = inner;
                 played
@@ -549,7 +551,7 @@ impl<'f> Stage<'f> {
         aside.run(request, context);
         if aside.has_errand() {
             // It would keep the replies of all that comes behind it.
-            *aside = Aside::detached(Resp::Resp2);
+            *aside = Aside::new(Resp::Resp2);
             return error_reply(errors::TRANSACTION_TOO_LARGE);
         }
         let (mut refusal, mut read_bytes) = (None, 0);
@@ -680,15 +682,6 @@ fn version_before_change(store: &mut Store, command: &Command<'_>) -> Option<Ver
         ReadOutcome::Done(found) => Some(found.version),
         ReadOutcome::Due => None,
     }
-}
-
-/// The commands that are encoded one behind the other.
-fn commands(mut encoded: &[u8]) -> impl Iterator<Item = Command<'_>> {
-    std::iter::from_fn(move || {
-        let (command, length) = Command::decode(encoded).ok()?;
-        encoded = &encoded[length..];
-        Some(command)
-    })
 }
 
 /// The date that an operation lets its key expire at.

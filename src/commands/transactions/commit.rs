@@ -6,15 +6,15 @@
 //!
 //! Where all commands read, so do the parts, and no log is written.
 
-use std::collections::BTreeMap;
-
 use proto::notes::Call;
 use proto::resp::{Version, encode};
 use shards::command::{Command, Operation};
 use shards::ids::ShardId;
 use shards::reply::{Class, Reply, Status, Token};
-use shards::transaction::{answers, each, may_grow_too_much, together};
+use shards::transaction::{answers, each, may_grow_too_much};
 
+use super::Transaction;
+use super::parts::Parts;
 use crate::commands::aside::Aside;
 use crate::commands::render::Shape;
 use crate::commands::{Execution, errors};
@@ -22,102 +22,72 @@ use crate::pubsub::{PubSub, bytes_of};
 use crate::session::context::BufferPool;
 use crate::session::replies::{CALLED, ReplyQueue, has_room_beside, transaction_weight};
 
-/// What a transaction asks of each shard: encoded commands, and whose answers there are, in order.
-#[derive(Debug)]
-pub(super) struct Parts(BTreeMap<ShardId, (Vec<u8>, Vec<Token>)>);
+/// Transactions whose memory a core keeps: about as many as it answers in a busy turn.
+const SPARES_MAX: usize = 256;
+/// That of one with more commands or answers is not kept,
+const SPARE_COMMANDS_MAX: usize = 32;
+/// nor of one whose requests or answers have more bytes.
+const SPARE_BYTES_MAX: usize = 2 << 10;
 
-impl Parts {
-    /// Takes what was asked `aside`. The `expectations` are about keys of `watched`.
-    pub fn gather(watched: ShardId, expectations: Vec<u8>, aside: &mut Aside) -> Self {
-        let mut parts = BTreeMap::new();
-        if !expectations.is_empty() {
-            parts.insert(watched, (expectations, Vec::new()));
-        }
-        for (shard, token, command) in aside.asked() {
-            let (commands, tokens) = parts.entry(shard).or_default();
-            match command.operation {
-                // What takes several commands becomes a part of this one, and has one answer too.
-                Operation::Transaction { commands: several } => commands.extend_from_slice(several),
-                _ => command.encode(commands),
-            }
-            tokens.push(token);
-        }
-        aside.forget_asked();
-        Parts(parts)
-    }
+/// Short transactions that are answered, for the sake of their memory: to make a new one takes
+/// longer than to carry it out.
+#[derive(Debug, Default)]
+#[expect(clippy::vec_box, reason = "they stay where they are while they are handed around")]
+pub struct SpareCommits(Vec<Box<Commit>>);
 
-    /// Whether each is what a transaction may be.
-    pub fn are_sound(&self) -> bool {
-        self.encoded().all(|commands| together(commands).is_some())
-    }
-
-    /// Whether one may add more to its shard than a transaction may.
-    pub fn may_grow_too_much(&self, value_bytes_max: usize) -> bool {
-        self.encoded().any(|commands| may_grow_too_much(commands, value_bytes_max))
-    }
-
-    fn encoded(&self) -> impl Iterator<Item = &[u8]> {
-        self.0.values().map(|(commands, _)| &commands[..])
-    }
-
-    fn only_read(&self) -> bool {
-        self.encoded().flat_map(each).all(|command| command.operation.is_read())
-    }
-}
-
-/// Sends the sound `parts` of a transaction of so many commands, which have run `aside`.
+/// Runs what was queued aside, and sends what that asks. Watched keys are those of `watched`.
 pub(super) fn begin(
     execution: &mut Execution<'_, '_>,
-    parts: Parts,
-    mut aside: Aside,
-    queued_count: usize,
+    watched: ShardId,
+    transaction: &Transaction,
 ) {
-    let calls = aside.take_calls();
-    if parts.0.is_empty() && calls.is_empty() {
-        let mut replies = Vec::new();
-        aside.take_replies(execution.context.buffers, &mut replies);
-        return execution.answer(|out, _| {
-            encode::array(out, queued_count);
-            out.extend_from_slice(&replies);
-        });
-    }
-    let is_write = !calls.is_empty() || !parts.only_read();
-    let weight = transaction_weight(parts.encoded(), execution.context.facts.value_bytes_max);
-    let context = execution.reply_context(Shape::Value);
-    let replies = &mut execution.connection.replies;
-    let sequence = replies.open_transaction(context, is_write, weight);
-    for (part, (shard, (commands, _))) in (0..).zip(&parts.0) {
-        let operation = match is_write {
-            true => Operation::Transaction { commands },
-            false => Operation::ReadTransaction { commands },
-        };
-        let command = Command { key: b"", operation };
-        replies.send((sequence, part), *shard, &command, execution.context.requests);
-    }
-    let commit = Commit {
-        sequence,
-        is_write,
-        unanswered: parts.0.len(),
-        parts: parts.0.into_iter().map(|(shard, (_, tokens))| (shard, tokens)).collect(),
-        calls,
-        callers: Vec::new(),
-        failure: Vec::new(),
-        answer_bytes: aside.reply_bytes(),
-        dropped_bytes: 0,
-        aside,
-        queued_count,
+    let mut commit = execution.context.buffers.commits.0.pop().unwrap_or_else(Commit::new);
+    commit.aside.stand_in_for(execution.connection, execution.settings);
+    commit.aside.run(&transaction.queued, execution.context);
+    commit.progress = Progress {
+        calls: commit.aside.take_calls(),
+        answer_bytes: commit.aside.reply_bytes(),
+        queued_count: transaction.queued_count,
+        queued_bytes: transaction.queued.len(),
         version: execution.settings.version,
+        ..Progress::default()
     };
-    execution.connection.add_commit(commit, execution.context);
+    let mut encoded = execution.context.buffers.take_for(transaction.queued.len());
+    encoded.extend_from_slice(&transaction.expectations);
+    let is_sound = commit.parts.gather(watched, &commit.aside, &mut encoded);
+    commit.aside.forget_asked(SPARE_BYTES_MAX);
+    let value_bytes_max = execution.context.facts.value_bytes_max;
+    let grows_too_much = |(_, commands)| may_grow_too_much(commands, value_bytes_max);
+    if !is_sound || commit.aside.has_errand() {
+        execution.error(errors::TRANSACTION_TOO_LARGE);
+    } else if commit.parts.commands(&encoded).any(grows_too_much) {
+        execution.error(errors::TRANSACTION_GROWS_TOO_MUCH);
+    } else if encoded.is_empty() && commit.progress.calls.is_empty() {
+        let mut reply = Vec::new();
+        commit.take_replies(execution.context.buffers, &mut reply);
+        execution.answer(|out, _| out.extend_from_slice(&reply));
+        commit.retire(execution.context.buffers);
+    } else {
+        commit.send(execution, &encoded);
+        execution.connection.add_commit(commit, execution.context);
+    }
+    execution.context.buffers.give(encoded);
 }
 
 /// A transaction on its way, or one for each of several shards.
 #[derive(Debug)]
 pub struct Commit {
+    /// Where the commands were run, and wait for what comes of them.
+    aside: Aside,
+    parts: Parts,
+    progress: Progress,
+}
+
+/// How far it has come. None of it outlasts the transaction.
+#[derive(Debug, Default)]
+struct Progress {
     sequence: u32,
     is_write: bool,
-    /// The shards, and for each whose answers there are, in order.
-    parts: Vec<(ShardId, Vec<Token>)>,
     unanswered: usize,
     /// What is published when the shards have answered, and whose it is aside.
     calls: Vec<(Token, Call)>,
@@ -129,36 +99,60 @@ pub struct Commit {
     answer_bytes: usize,
     /// Answers that were left out, since there was no room for them.
     dropped_bytes: usize,
-    /// Where the commands were run, and wait for what comes of them.
-    aside: Aside,
     queued_count: usize,
+    queued_bytes: usize,
     version: Version,
 }
 
 impl Commit {
+    fn new() -> Box<Self> {
+        let aside = Aside::new(Version::default());
+        Box::new(Commit { aside, parts: Parts::default(), progress: Progress::default() })
+    }
+
+    /// Takes a slot for the reply, and sends each shard its part of the `encoded` commands.
+    fn send(&mut self, execution: &mut Execution<'_, '_>, encoded: &[u8]) {
+        let progress = &mut self.progress;
+        progress.unanswered = self.parts.len();
+        progress.is_write =
+            !progress.calls.is_empty() || each(encoded).any(|command| !command.operation.is_read());
+        let weight = transaction_weight(encoded, execution.context.facts.value_bytes_max);
+        let context = execution.reply_context(Shape::Value);
+        let replies = &mut execution.connection.replies;
+        progress.sequence = replies.open_transaction(context, progress.is_write, weight);
+        for (part, (shard, commands)) in (0..).zip(self.parts.commands(encoded)) {
+            let operation = match progress.is_write {
+                true => Operation::Transaction { commands },
+                false => Operation::ReadTransaction { commands },
+            };
+            let command = Command { key: b"", operation };
+            replies.send((progress.sequence, part), shard, &command, execution.context.requests);
+        }
+    }
+
     /// The number of its slot in the reply queue.
     pub fn sequence(&self) -> u32 {
-        self.sequence
+        self.progress.sequence
     }
 
     /// What the messages take that it has yet to publish, in bytes.
     pub fn message_bytes(&self) -> usize {
-        self.calls.iter().map(|(_, call)| bytes_of(call)).sum()
+        self.progress.calls.iter().map(|(_, call)| bytes_of(call)).sum()
     }
 
     /// What it keeps of answers, in bytes.
     pub fn answer_bytes(&self) -> usize {
-        self.answer_bytes
+        self.progress.answer_bytes
     }
 
     /// Whether shards have yet to answer.
     pub fn waits_for_shards(&self) -> bool {
-        self.unanswered > 0 && self.callers.is_empty()
+        self.progress.unanswered > 0 && self.progress.callers.is_empty()
     }
 
     /// Whether nothing more is to come.
     pub fn is_answered(&self) -> bool {
-        self.unanswered == 0 && self.calls.is_empty()
+        self.progress.unanswered == 0 && self.progress.calls.is_empty()
     }
 
     /// Publishes its messages, now that the shards have answered; unless too many others wait.
@@ -171,16 +165,16 @@ impl Commit {
         if pubsub.is_full() {
             return self.refuse_calls(Status::Overloaded, buffers);
         }
-        for (caller, call) in self.calls.drain(..) {
-            let part = (self.parts.len() + self.callers.len()) as u32;
-            pubsub.asked.push(Some(replies.call((self.sequence, part))), call);
-            self.callers.push(caller);
+        for (caller, call) in self.progress.calls.drain(..) {
+            let part = (self.parts.len() + self.progress.callers.len()) as u32;
+            pubsub.asked.push(Some(replies.call((self.progress.sequence, part))), call);
+            self.progress.callers.push(caller);
         }
-        self.unanswered = self.callers.len();
+        self.progress.unanswered = self.progress.callers.len();
     }
 
     fn refuse_calls(&mut self, status: Status, buffers: &mut BufferPool) {
-        for (token, _) in self.calls.drain(..) {
+        for (token, _) in self.progress.calls.drain(..) {
             self.aside.answer(&Reply::bare(token, status), None, buffers);
         }
     }
@@ -196,59 +190,138 @@ impl Commit {
         buffers: &mut BufferPool,
     ) {
         let place = reply.token.part as usize;
-        self.unanswered -= 1;
+        self.progress.unanswered -= 1;
         let Some((shard, tokens)) = self.parts.get(place) else {
             replies.settle(CALLED, false);
-            let token = self.callers[place - self.parts.len()];
+            let token = self.progress.callers[place - self.parts.len()];
             return self.aside.answer(&Reply { token, ..*reply }, value, buffers);
         };
-        replies.settle(*shard, self.is_write);
-        let answer_bytes = self.answer_bytes + value.map_or(0, <[u8]>::len);
+        replies.settle(shard, self.progress.is_write);
+        let answer_bytes = self.progress.answer_bytes + value.map_or(0, <[u8]>::len);
         match reply.status {
             Status::Ok if !has_room_beside(others_bytes, answer_bytes) => {
-                self.dropped_bytes += answer_bytes - self.answer_bytes;
+                self.progress.dropped_bytes += answer_bytes - self.progress.answer_bytes;
             }
             Status::Ok => {
-                self.answer_bytes = answer_bytes;
+                self.progress.answer_bytes = answer_bytes;
                 let answers = answers(value.unwrap_or_default(), Token::default());
-                for ((answer, value), &token) in answers.zip(tokens) {
+                for ((answer, value), &(_, token)) in answers.zip(tokens) {
                     self.aside.answer(&Reply { token, ..answer }, value, buffers);
                 }
             }
-            Status::ConditionFailed => encode::nil_array(&mut self.failure, self.version),
+            Status::ConditionFailed => {
+                encode::nil_array(&mut self.progress.failure, self.progress.version)
+            }
             status if self.parts.len() == 1 => {
-                encode::error(&mut self.failure, errors::of_status(status).as_bytes());
+                encode::error(&mut self.progress.failure, errors::of_status(status).as_bytes());
             }
             // Each of these commands has this outcome, and the others have theirs. Nobody is told
             // of what may not have happened.
             status => {
-                for &token in tokens {
+                for &(_, token) in tokens {
                     self.aside.answer(&Reply::bare(token, status), None, buffers);
                 }
                 let is_not_done = status.class() == Class::NotDone;
                 self.refuse_calls(if is_not_done { status } else { Status::Overloaded }, buffers);
             }
         }
-        if !self.failure.is_empty() {
-            self.calls.clear();
+        if !self.progress.failure.is_empty() {
+            self.progress.calls.clear();
         }
     }
 
     /// Answers the client, once it [`is_answered`](Self::is_answered).
-    pub fn finish(mut self, replies: &mut ReplyQueue, buffers: &mut BufferPool) {
-        let text = match self.is_write {
+    pub fn finish(mut self: Box<Self>, replies: &mut ReplyQueue, buffers: &mut BufferPool) {
+        let text = match self.progress.is_write {
             true => errors::of_status(Status::AnswersTooLong),
             false => errors::TOO_MUCH,
         };
         let refuse = |out: &mut Vec<u8>| encode::error(out, text.as_bytes());
-        let mut out = self.failure;
-        if out.is_empty() && (self.dropped_bytes > 0 || self.aside.is_overflowed()) {
+        let Progress { sequence, answer_bytes, dropped_bytes, ref failure, .. } = self.progress;
+        let mut out = buffers.take_for(answer_bytes);
+        if !failure.is_empty() {
+            out.extend_from_slice(failure);
+        } else if dropped_bytes > 0 || self.aside.is_overflowed() {
             refuse(&mut out);
-        } else if out.is_empty() {
-            encode::array(&mut out, self.queued_count);
-            self.aside.take_replies(buffers, &mut out);
+        } else {
+            self.take_replies(buffers, &mut out);
         }
-        let answered_bytes = self.answer_bytes + self.dropped_bytes;
-        replies.finish_transaction(self.sequence, (&out, answered_bytes), buffers, refuse);
+        replies.finish_transaction(sequence, (&out, answer_bytes + dropped_bytes), buffers, refuse);
+        buffers.give(out);
+        self.retire(buffers);
+    }
+
+    /// Appends the reply that is made of those to the commands.
+    fn take_replies(&mut self, buffers: &mut BufferPool, out: &mut Vec<u8>) {
+        encode::array(out, self.progress.queued_count);
+        self.aside.take_replies(buffers, out);
+    }
+
+    /// Keeps its memory for another, if that is little and nothing of this one is left in it.
+    fn retire(self: Box<Self>, buffers: &mut BufferPool) {
+        let Progress { queued_count, queued_bytes, answer_bytes, .. } = self.progress;
+        if queued_count.max(self.parts.answers_len()) <= SPARE_COMMANDS_MAX
+            && queued_bytes.max(answer_bytes) <= SPARE_BYTES_MAX
+            && self.aside.is_vacant()
+            && buffers.commits.0.len() < SPARES_MAX
+        {
+            buffers.commits.0.push(self);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::session::PortKind;
+    use crate::session::tests::Rig;
+
+    /// The reply to the EXEC behind these commands.
+    fn transact(rig: &mut Rig, commands: &str) -> String {
+        rig.exchange(format!("MULTI\r\n{commands}").as_bytes());
+        rig.command("EXEC")
+    }
+
+    #[test]
+    fn a_transaction_finds_nothing_of_the_one_whose_memory_it_has() {
+        let mut rig = Rig::new(PortKind::AnyCore);
+        for (version, nil, peek) in [(3, "_", true), (2, "$-1", false), (3, "_", true)] {
+            rig.command(&format!("HELLO {version}"));
+            rig.command(if peek { "CLIENT NO-TOUCH ON" } else { "CLIENT NO-TOUCH OFF" });
+            rig.feed(b"MULTI\r\nGET absent\r\nEXEC\r\n");
+            let sent = rig.requests.command_bytes(&rig.requests.requests()[0]);
+            let (transaction, _) = Command::decode(sent).expect("a command");
+            let get = Command { key: b"absent", operation: Operation::Get { peek } };
+            assert!(each(transaction.value()).eq([get]));
+            assert!(rig.exchange(b"").ends_with(format!("*1\r\n{nil}\r\n").as_bytes()));
+            assert_eq!(rig.buffers.commits.0.len(), 1);
+        }
+        // One has replies that nobody has taken, the other a slot that nobody has answered.
+        for commands in ["ECHO secret\r\n", "INCR k\r\n"] {
+            rig.command("WATCH k");
+            rig.command("INCR k");
+            assert_eq!(transact(&mut rig, commands), "_\r\n");
+            assert_eq!(transact(&mut rig, "SET other 1\r\n"), "*1\r\n+OK\r\n");
+        }
+    }
+
+    #[test]
+    fn only_the_memory_of_short_transactions_is_kept_and_not_of_too_many() {
+        let long = "x".repeat(SPARE_BYTES_MAX);
+        for (commands, kept) in [
+            ("PING\r\n".repeat(SPARE_COMMANDS_MAX), 1),
+            ("PING\r\n".repeat(SPARE_COMMANDS_MAX + 1), 0),
+            (format!("DEL{}\r\n", " k".repeat(SPARE_COMMANDS_MAX + 1)), 0),
+            (format!("SET k {long}\r\n"), 0),
+            ("GET long\r\n".to_owned(), 0),
+        ] {
+            let mut rig = Rig::new(PortKind::AnyCore);
+            rig.command(&format!("SET long {long}"));
+            assert!(transact(&mut rig, &commands).starts_with('*'));
+            assert_eq!(rig.buffers.commits.0.len(), kept, "{commands}");
+        }
+        let mut buffers = BufferPool::default();
+        (0..=SPARES_MAX).for_each(|_| Commit::new().retire(&mut buffers));
+        assert_eq!(buffers.commits.0.len(), SPARES_MAX);
     }
 }

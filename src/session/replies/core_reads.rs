@@ -81,7 +81,7 @@ pub(super) struct Share {
 impl Share {
     /// The share of a connection that has asked for nothing yet.
     pub fn new(core: Rc<CoreReads>) -> Self {
-        Share { core, ..Share::default() }
+        Share { core, unanswered: 0, turn: Turn::Absent }
     }
 
     /// Notes that the engine was asked for something.

@@ -66,12 +66,9 @@ pub(super) fn weight_of(operation: &Operation<'_>, value_bytes_max: usize) -> u1
     }
 }
 
-/// What a transaction counts for that has these encoded commands for each of its shards.
-pub fn transaction_weight<'a>(
-    parts: impl Iterator<Item = &'a [u8]>,
-    value_bytes_max: usize,
-) -> u16 {
-    let weights = parts.flat_map(transaction::each).map(|command| match command.operation {
+/// What a transaction counts for that has these encoded commands, for whichever shards.
+pub fn transaction_weight(commands: &[u8], value_bytes_max: usize) -> u16 {
+    let weights = transaction::each(commands).map(|command| match command.operation {
         // Nothing of the value can be left for later.
         Operation::Get { .. } => 1 + value_bytes_max / ANSWERS_BYTES,
         // It is work for every replica that nobody else can come between.
