@@ -22,7 +22,7 @@ use crate::strings::{Alteration, Question};
 pub use encoded::{Commands, Keys, is_encoded_part, is_encoded_read, is_encoded_transaction};
 pub(crate) use encoded::{
     Weight, check_together, check_transaction, has_encoded_commands, is_encoded_claiming,
-    is_encoded_question,
+    is_encoded_question, labor_of_read,
 };
 
 /// Longest key in bytes: the length field's range.

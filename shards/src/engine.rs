@@ -306,8 +306,8 @@ impl Core {
             }
             let shard = request.shard;
             assert!(self.router.has(shard), "a request for shard {shard}, which does not exist");
-            let command_bytes = batch.command_bytes(&request).len();
-            if self.admission.concerns(shard, command_bytes, self.router.held_bytes())
+            let encoded = batch.command_bytes(&request);
+            if self.admission.concerns(shard, encoded, self.router.held_bytes())
                 && !self.admit(&request, batch, deadline, outputs)
             {
                 continue;

@@ -18,7 +18,7 @@
 
 use crate::command::{
     COMMAND_HEAD_BYTES_MAX, Command, Commands, DecodeError, Keys, Weight, check_transaction,
-    is_encoded_claiming, is_encoded_read, is_encoded_transaction,
+    is_encoded_claiming, is_encoded_read, is_encoded_transaction, labor_of_read,
 };
 use crate::headroom::HeadroomBuffer;
 use crate::ids::{Index, Millis, Version};
@@ -208,6 +208,17 @@ impl EntryBuilder {
         self.weight.steps += steps;
         self.weight.labor += labor;
         assert!(self.weight.steps <= ENTRY_COMMANDS_MAX, "the entry had no room for this command");
+    }
+
+    /// Counts an encoded read that runs among the commands. With enough labor of those the entry
+    /// takes no more writes, since each may bring further reads along.
+    #[inline]
+    pub(crate) fn count_read(&mut self, encoded: &[u8]) {
+        let labor = labor_of_read(encoded);
+        self.weight.labor += labor;
+        if labor > 0 && self.weight.labor >= ENTRY_LABOR_MAX && !self.is_empty() {
+            self.weight.steps = ENTRY_COMMANDS_MAX;
+        }
     }
 
     /// The entry with this opening, whose touches are at most [`ENTRY_TOUCHES_MAX`]; the builder is
@@ -453,10 +464,25 @@ mod tests {
         assert_eq!(commands_of(Kind::SortedSet, Action::Put, 1_000), 3);
         assert_eq!(commands_of(Kind::Set, Action::Remove, 1_000), 3);
         assert_eq!(commands_of(Kind::Set, Action::Pop, 0), 3);
-        assert_eq!(commands_of(Kind::SortedSet, Action::RemoveRange, 2), 64);
+        assert_eq!(commands_of(Kind::SortedSet, Action::RemoveRange, 2), 22);
         assert_eq!(commands_of(Kind::Hash, Action::Put, 1_000), 5);
         assert_eq!(commands_of(Kind::Hash, Action::Put, 2), ENTRY_COMMANDS_MAX);
         assert!(commands_of(Kind::List, Action::Push, 1_000) > 100);
+    }
+
+    #[test]
+    fn an_entry_has_few_writes_far_into_strings_and_many_near_their_start() {
+        for (offset, count) in [(1 << 20, 8), (1_000, ENTRY_COMMANDS_MAX)] {
+            let bit = Operation::SetBit { offset: 8 * offset, bit: true };
+            for operation in [bit, Operation::Overwrite { offset, value: b"x" }] {
+                let write = encoded(&Command { key: b"key", operation });
+                let mut builder = EntryBuilder::new();
+                while builder.has_room_for(&write) {
+                    builder.push(&write);
+                }
+                assert_eq!(builder.len(), count);
+            }
+        }
     }
 
     fn encoded(command: &Command<'_>) -> Vec<u8> {

@@ -251,8 +251,8 @@ impl<'a> Call<'a> {
     /// How many fields or members an encoded call changes, as far as it tells. Elements of lists
     /// and streams do not count, as they are in one place together.
     pub(crate) fn scattered_elements(encoded: &[u8]) -> usize {
-        /// Most ranges that are removed have next to nothing, and some have hundreds.
-        const RANGE_MEMBERS: usize = 32;
+        /// Most ranges that are removed have next to nothing, and some have thousands.
+        const RANGE_MEMBERS: usize = 96;
         let Some(call) = Call::decode(encoded) else { return 0 };
         match (call.kind, call.action) {
             (Kind::List | Kind::Stream, _) => 0,
@@ -273,6 +273,13 @@ impl<'a> Call<'a> {
         use Action::{Claim, ClaimNext, Deliver, Move, Pop};
         let action = encoded.first().copied().and_then(Action::from_code);
         matches!(action, Some(Pop | Move | Deliver | Claim | ClaimNext))
+    }
+
+    /// Whether an encoded call that reads may be answered with any number of elements.
+    pub(crate) fn reads_many(encoded: &[u8]) -> bool {
+        use Action::{After, All, Page, Pick, Range};
+        let action = encoded.first().copied().and_then(Action::from_code);
+        matches!(action, Some(All | Range | Pick | Page | After))
     }
 
     /// Whether it may note a thousand entries of a stream.

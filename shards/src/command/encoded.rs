@@ -11,10 +11,10 @@ pub fn is_encoded_read(encoded: &[u8]) -> bool {
     matches!(encoded.first(), Some(GET..=READ_TRANSACTION))
 }
 
-/// Whether `encoded`, which is an encoded read, may be answered with many elements.
+/// Whether `encoded`, which is an encoded read, may look at much, or answer with many elements.
 #[inline]
 pub(crate) fn is_encoded_question(encoded: &[u8]) -> bool {
-    matches!(encoded.first(), Some(&(ASK | READ_TRANSACTION)))
+    matches!(encoded.first(), Some(&(ASK | EXAMINE | READ_TRANSACTION)))
 }
 
 /// Whether `encoded`, which is an encoded command, stages a part of a value or publishes its parts.
@@ -140,6 +140,8 @@ fn behind_head(bytes: &[u8]) -> &[u8] {
 /// What it counts for, in elements of a collection, to look for one in a list, or to give a key the
 /// value of another, which may be long. Either may take a millisecond or more.
 const SEARCH_LABOR: usize = 256;
+/// What a read of any number of elements counts for. Most have few, and only one replica answers.
+const ELEMENTS_LABOR: usize = 32;
 /// So many bytes by which a string grows take as long as an element.
 const BYTES_PER_LABOR: usize = 4 << 10;
 
@@ -154,11 +156,13 @@ pub(crate) struct Weight {
 }
 
 impl Weight {
-    /// That of `encoded`, which is one encoded write that was checked.
+    /// That of `encoded`, which is one encoded command that was checked. A read has no labor here.
     #[inline]
     pub fn of(encoded: &[u8]) -> Weight {
         match encoded.first() {
-            Some(&(TAKE_OVER | CHANGE)) => Weight { steps: 1, labor: labor_of(encoded) },
+            Some(&(TAKE_OVER | CHANGE | OVERWRITE | SET_BIT | ALTER)) => {
+                Weight { steps: 1, labor: labor_of(encoded) }
+            }
             Some(&TRANSACTION) => Weight::of_transaction(behind_head(encoded)),
             _ => Weight { steps: 1, labor: 0 },
         }
@@ -173,14 +177,22 @@ impl Weight {
             weight.steps += 1;
             weight.labor += match code {
                 CHANGE if Call::is_laborious(&encoded[value_start..end]) => SEARCH_LABOR,
-                TAKE_OVER | CHANGE | ASK => labor_of(encoded),
-                OVERWRITE | SET_BIT | ALTER => Command::decode(encoded)
-                    .map_or(0, |(command, _)| command.operation.reach_bytes() / BYTES_PER_LABOR),
+                TAKE_OVER | CHANGE | ASK | OVERWRITE | SET_BIT | ALTER => labor_of(encoded),
                 _ => 0,
             };
             encoded = &encoded[end..];
         }
         weight
+    }
+}
+
+/// The [labor](Weight::labor) of an encoded read that runs while an entry is applied.
+#[inline]
+pub(crate) fn labor_of_read(encoded: &[u8]) -> usize {
+    match encoded.first() {
+        Some(&ASK) => labor_of(encoded),
+        Some(&READ_TRANSACTION) => Weight::of_transaction(behind_head(encoded)).labor,
+        _ => 0,
     }
 }
 
@@ -192,7 +204,11 @@ fn labor_of(bytes: &[u8]) -> usize {
     match code {
         TAKE_OVER => SEARCH_LABOR,
         CHANGE | ASK if Call::passes_by_all(call) => SEARCH_LABOR,
+        ASK if Call::reads_many(call) => ELEMENTS_LABOR,
         CHANGE => Call::scattered_elements(call),
+        // The key may be gone by the time that it is applied.
+        OVERWRITE | SET_BIT | ALTER => Command::decode(bytes)
+            .map_or(0, |(command, _)| command.operation.reach_bytes() / BYTES_PER_LABOR),
         _ => 0,
     }
 }

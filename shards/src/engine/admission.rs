@@ -6,9 +6,9 @@
 //! request that does not fit waits here, where it can still be refused as not done. What its
 //! connection asks of the same shard afterwards waits behind it; all other requests pass.
 //!
-//! Writes of kilobytes always need room. Other requests do only while their leader is *watched*,
-//! since it takes time to count them: for a while after a tick has found one late. Writes also do
-//! whenever this core has forwarded much (ADR 54).
+//! Writes of kilobytes always need room, and so do short ones that may be much work (ADR 62). Other
+//! requests do only while their leader is *watched*, since it takes time to count them: for a while
+//! after a tick has found one late. Writes also do whenever this core has forwarded much (ADR 54).
 //!
 //! A leader refuses what it has no memory for, however fast it is. So no core forwards more of a
 //! kind to a shard than its *credit*, which is its equal share of that memory, but for requests
@@ -37,7 +37,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use hashbrown::HashMap;
 
-use self::load::{Claiming, Kind, Load, Part, Scale};
+use self::load::{Claiming, Kind, Load, Part, Scale, is_laborious};
 use self::window::{Departure, Window};
 use super::Core;
 use super::replica::GATHERED_BYTES_MAX;
@@ -72,12 +72,13 @@ type Leader = Option<NodeId>;
 enum Line {
     Reads,
     Light,
+    Laborious,
     Heavy,
     /// It begins a value in parts while there is too much already.
     Last,
 }
 
-const LINES: [Line; 4] = [Line::Reads, Line::Light, Line::Heavy, Line::Last];
+const LINES: [Line; 5] = [Line::Reads, Line::Light, Line::Laborious, Line::Heavy, Line::Last];
 
 /// How things stand with a shard when one of its requests asks to leave.
 #[derive(Clone, Copy, Debug)]
@@ -227,13 +228,14 @@ impl Admission {
         }
     }
 
-    /// Whether a request of so many bytes has to [ask](Core::admit), if the router holds so many.
+    /// Whether an encoded command has to [ask](Core::admit), if the router holds so many bytes.
     #[inline]
-    pub fn concerns(&self, shard: ShardId, command_bytes: usize, routed_bytes: usize) -> bool {
-        command_bytes >= self.scale.heavy_bytes_min
+    pub fn concerns(&self, shard: ShardId, encoded: &[u8], routed_bytes: usize) -> bool {
+        encoded.len() >= self.scale.heavy_bytes_min
             || routed_bytes >= self.scale.window_bytes_min(Kind::Light)
             || !self.watched.is_empty()
             || self.waiting_bytes > 0 && self.shares[usize::from(shard.0)].waiting_bytes > 0
+            || is_laborious(encoded)
     }
 
     /// A request whose deadline is before this has been under way for longer than it should.
@@ -513,12 +515,13 @@ impl Core {
             _ => {}
         }
         let outlook = self.outlook(request.shard);
-        let load = self.weigh(&as_routed, batch.command_bytes(request), outlook.leader);
+        let mut load = self.weigh(&as_routed, batch.command_bytes(request), outlook.leader);
         let admission = &mut self.admission;
         let to = (outlook.leader, load.kind);
         let mut line = match load.kind {
             Kind::Read => Line::Reads,
             Kind::Light => Line::Light,
+            Kind::Laborious => Line::Laborious,
             _ if load.part == Part::First && admission.is_overrun(to, self.clock) => Line::Last,
             Kind::Heavy => Line::Heavy,
         };
@@ -534,6 +537,10 @@ impl Core {
                     return true;
                 }
             }
+        }
+        // Its own window would go to all who come later and stand in an earlier line.
+        if load.kind == Kind::Laborious && line > Line::Laborious {
+            load.kind = Kind::Heavy;
         }
         let command = match request.is_long() {
             true => Kept::Long(batch.take_long(request)),

@@ -60,7 +60,10 @@ impl Courier<'_> {
         operation: &Operation<'_>,
     ) {
         let value_len = outcome.value.map_or(0, <[u8]>::len);
-        if let Operation::Ask { .. } | Operation::ReadTransaction { .. } = operation {
+        if let Operation::Ask { .. }
+        | Operation::ReadTransaction { .. }
+        | Operation::Transaction { .. } = operation
+        {
             self.work.note_elements(value_len);
             if let Operation::ReadTransaction { .. } = operation {
                 self.work.note_looked_at(outcome.number);

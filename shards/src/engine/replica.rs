@@ -500,7 +500,7 @@ impl Replica {
         }
         if parcel.ordered {
             if let Some(gathered) = self.gathered.back_mut() {
-                gathered.riders.push(gathered.builder.len(), parcel);
+                gathered.take_along(parcel);
                 return Ok(());
             }
             if defect::is(Defect::ReadConfirmedByEarlierWrite)

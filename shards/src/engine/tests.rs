@@ -165,7 +165,13 @@ fn a_turn_hands_out_a_bounded_amount_however_often_a_value_is_asked_for() {
     let (mut engine, now) = lone_leader();
     let mut turn = |command: &Command<'_>, times| {
         let (mut batch, mut outputs) = (RequestBatch::default(), Outputs::default());
-        (0..times).for_each(|_| batch.push(ShardId(0), Token::default(), false, command));
+        (0..times).for_each(|_| match command.operation {
+            // Others than stale ones would be left to the next turn.
+            Operation::ReadTransaction { .. } => {
+                batch.push_read(ShardId(0), Token::default(), false, ReadFrom::Stale, command);
+            }
+            _ => batch.push(ShardId(0), Token::default(), false, command),
+        });
         engine.step(now, Input::Requests(&mut batch), &mut outputs);
         engine.step(now, Input::EndOfTurn, &mut outputs);
         let count = |status| outputs.replies.headers.iter().filter(|r| r.status == status).count();
@@ -186,6 +192,76 @@ fn a_turn_hands_out_a_bounded_amount_however_often_a_value_is_asked_for() {
     let reads = Command { key: b"", operation: read_together(&commands).expect("reads") };
     assert_eq!(turn(&reads, 100), [23, 77, 0]);
     assert_eq!(turn(&reads, 1), [1, 0, 0]);
+}
+
+/// How many of 2,000 such requests the first turn answers, behind `write`. All are, in their order.
+fn answered_at_once(write: Operation<'_>, requests: &[Command<'_>]) -> usize {
+    let (mut engine, now) = lone_leader();
+    let mut turn = |commands: &[Command<'_>], times| {
+        let (mut batch, mut outputs) = (RequestBatch::default(), Outputs::default());
+        for (sequence, command) in (0..times).zip(commands.iter().cycle()) {
+            batch.push(ShardId(0), Token { sequence, ..Token::default() }, true, command);
+        }
+        engine.step(now, Input::Requests(&mut batch), &mut outputs);
+        engine.step(now, Input::EndOfTurn, &mut outputs);
+        assert!(outputs.replies.headers.iter().all(|reply| reply.status == Status::Ok));
+        outputs.replies.headers.iter().map(|reply| reply.token.sequence).collect::<Vec<_>>()
+    };
+    assert_eq!(turn(&[Command { key: b"key", operation: write }], 1), [0]);
+    let first = turn(requests, 2_000);
+    let later = (0..1_000).flat_map(|_| turn(requests, 0));
+    assert!(first.iter().copied().chain(later).eq(0..2_000));
+    first.len()
+}
+
+#[test]
+fn reads_that_look_at_much_for_a_short_answer_take_several_turns() {
+    use crate::collections::{Action, Call, Kind, push_element};
+    let name = |number: u32| format!("{number:050}");
+    for (kind, action, numbers, sought, is_much) in [
+        (Kind::List, Action::Search, [1, 1], Some(5_000), true),
+        (Kind::List, Action::Search, [1, 1], Some(0), false),
+        (Kind::List, Action::Search, [1, 2], Some(0), true),
+        (Kind::List, Action::Search, [-1, 1], Some(0), true),
+        (Kind::List, Action::Search, [-1, 1], Some(999), false),
+        (Kind::Set, Action::Pick, [1, 1], None, false),
+        (Kind::Set, Action::Pick, [36, 1], None, true),
+    ] {
+        let (mut fill, mut call) = (Vec::new(), Vec::new());
+        let adding = if kind == Kind::List { Action::Push } else { Action::Put };
+        Call::new(kind, adding).encode(&mut fill);
+        (0..1_000).for_each(|number| push_element(&mut fill, name(number).as_bytes()));
+        Call { numbers, ..Call::new(kind, action) }.encode(&mut call);
+        if let Some(number) = sought {
+            push_element(&mut call, name(number).as_bytes());
+            push_element(&mut call, &u64::MAX.to_le_bytes());
+        }
+        let read = Command { key: b"key", operation: Operation::Ask { call: &call, peek: true } };
+        let at_once = answered_at_once(Operation::Change { call: &fill }, &[read]);
+        assert_eq!(at_once < 2_000, is_much, "{action:?} {numbers:?} {sought:?}");
+    }
+    for (end, at_once) in [(-1, 1_024), (9, 2_000)] {
+        let question = PartQuestion { sought: Sought::Count, range: [0, end], is_in_bits: false };
+        let operation = Operation::Examine { question: &question.encode(), peek: true };
+        let write = set(&[1; 32 << 10], Expiry::Never).operation;
+        assert_eq!(answered_at_once(write, &[Command { key: b"key", operation }]), at_once);
+    }
+}
+
+#[test]
+fn reads_of_many_elements_among_writes_take_several_turns() {
+    use crate::collections::{Action, Call, Kind, push_element};
+    let (mut push, mut all, mut commands) = (Vec::new(), Vec::new(), Vec::new());
+    Call::new(Kind::List, Action::Push).encode(&mut push);
+    (0..1_000).for_each(|_| push_element(&mut push, b"an element"));
+    Call::new(Kind::List, Action::All).encode(&mut all);
+    let fill = Operation::Change { call: &push };
+    let write = Command { key: b"count", operation: Operation::Increment { delta: 1 } };
+    let read = Command { key: b"key", operation: Operation::Ask { call: &all, peek: true } };
+    assert_eq!(answered_at_once(fill, &[write, read]), 2 * 64);
+    [write, read].iter().for_each(|command| command.encode(&mut commands));
+    let both = Command { key: b"", operation: together(&commands).expect("a transaction") };
+    assert_eq!(answered_at_once(fill, &[both]), 64);
 }
 
 /// Gives `engine` so many times the same command for a shard, as from a sibling.

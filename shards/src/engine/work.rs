@@ -9,8 +9,8 @@
 //! Three things are held back. *Applying*: replicas that got nothing of a turn's share come first
 //! in the next one. The share grows with the requests that the turn has taken, or a core that is
 //! kept busy with reads would fall ever further behind its leaders. *Reads*, once other cores have
-//! been answered much, or anybody with many elements: each of those bounds what it asks, but there
-//! may be hundreds of them.
+//! been answered much, or anybody with many elements or after long searches: each of those bounds
+//! what it asks, but there may be hundreds of them.
 //! *Removing* for its own sake: shards in which more is to expire or to evict queue, and now and
 //! then the leader of one of them may propose an entry for no other reason; not while applying lags
 //! behind. What is removed is out of sight already, or only too much, so there is time: as fast as
@@ -68,6 +68,8 @@ pub struct Work {
     units: u64,
     /// Requests that were taken for the next turn.
     requests: u64,
+    /// Units of all elements that were ever answered with.
+    element_units: u64,
     answer_units: u64,
     /// As many as there were before the part of the turn that goes on now.
     others_answer_units: u64,
@@ -96,6 +98,7 @@ impl Work {
         Work {
             units: 0,
             requests: 0,
+            element_units: 0,
             answer_units: 0,
             others_answer_units: 0,
             value_bytes: 0,
@@ -134,7 +137,19 @@ impl Work {
 
     /// Somebody was answered with so many bytes of elements.
     pub fn note_elements(&mut self, bytes: usize) {
-        self.answer_units += bytes as u64 / ELEMENT_BYTES_PER_UNIT;
+        let units = bytes as u64 / ELEMENT_BYTES_PER_UNIT;
+        self.answer_units += units;
+        self.element_units += units;
+    }
+
+    /// What all of those have counted for so far. An entry [spends](Self::spend) what it adds.
+    pub fn element_units(&self) -> u64 {
+        self.element_units
+    }
+
+    /// Reads have gone through so many bytes besides those of their answers.
+    pub fn note_searched(&mut self, bytes: u64) {
+        self.answer_units += bytes / BYTES_PER_UNIT;
     }
 
     /// Whether a replica leaves further reads to the next turn.

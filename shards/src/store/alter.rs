@@ -29,6 +29,12 @@ pub(super) fn examined<'a>(
     }
 }
 
+/// How much of a string of this length an encoded question looks at, at most.
+#[inline(never)]
+pub(super) fn examined_bytes(question: &[u8], length: usize) -> usize {
+    Question::decode(question).map_or(0, |question| question.bytes_max(length))
+}
+
 impl Store {
     /// See [`Operation::IncrementFloat`](crate::command::Operation::IncrementFloat).
     pub(super) fn increment_float(&mut self, target: Target<'_>, delta: f64) -> Effect {
@@ -61,11 +67,11 @@ impl Store {
             }
             (Patch::Pieces(pieces), _) => {
                 let hashed = pieces.iter().map(|(_, bytes)| bytes.len() + PIECE_BYTES);
-                self.rewritten_bytes += hashed.sum::<usize>() as u64;
+                self.handled_bytes += hashed.sum::<usize>() as u64;
                 self.write_over(target, pieces)
             }
             (Patch::Whole(value), _) => {
-                self.rewritten_bytes += value.len() as u64;
+                self.handled_bytes += value.len() as u64;
                 self.write_string(target, value, 0)
             }
         };
@@ -87,7 +93,7 @@ impl Store {
         if self.is_too_large(target.key, length) {
             return self.refuse(target, Status::TooLarge, OldValue::Drop);
         }
-        self.rewritten_bytes += (length - old.len()) as u64;
+        self.handled_bytes += (length - old.len()) as u64;
         if let Some(entry) = target.found.filter(|&entry| self.entries.has_block(entry)) {
             return self.patch_block(target, entry, pieces);
         }

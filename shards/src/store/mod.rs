@@ -62,7 +62,7 @@ use crate::contract::CoreConfig;
 use crate::defect::{self, Defect};
 use crate::ids::{Eviction, Millis, Version};
 use crate::reply::{Replies, Reply, Status, Token};
-use alter::examined;
+use alter::{examined, examined_bytes};
 use arena::{ARENA_BYTES_MAX, Address};
 use digest::Sum;
 use entries::{Content, Entries, Entry, NO_DEADLINE, NO_PLACE, Reference, Shape};
@@ -239,7 +239,7 @@ pub struct Store {
     parting: Vec<u8>,
     /// Memory for a collection that is put together.
     composed: Vec<u8>,
-    rewritten_bytes: u64,
+    handled_bytes: u64,
     /// Flushed entries whose memory is not yet free.
     retired: Retired,
     touches: Touches,
@@ -294,7 +294,7 @@ impl Store {
             stamp: Millis(0),
             parting: Vec::new(),
             composed: Vec::new(),
-            rewritten_bytes: 0,
+            handled_bytes: 0,
             retired: Retired::default(),
             touches: Touches::new(settings.touch_interval),
             cursor: None,
@@ -490,6 +490,7 @@ impl Store {
                 (Status::WrongKind, None)
             }
             Operation::Examine { question, .. } => {
+                self.handled_bytes += examined_bytes(question, value.len()) as u64;
                 let outcome = examined(question, Some(value), &mut self.parting);
                 return ReadOutcome::Done(Outcome { version: entry.version(), ..outcome });
             }

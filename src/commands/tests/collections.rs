@@ -145,3 +145,14 @@ fn a_search_for_places_reads_all_of_its_area_at_once() {
     assert_eq!(rig.sent.len(), 1);
     dialogue(&mut rig, &[(&search("none"), "*0")]);
 }
+
+#[test]
+fn a_connection_begins_with_few_writes_that_search_lists_or_copy_values() {
+    for (request, is_costly) in
+        [("LREM l 0 x", true), ("COPY {a}1 {a}2", true), ("LPUSH l x", false)]
+    {
+        let mut rig = Rig::new(PortKind::AnyCore);
+        rig.feed(format!("{request}\r\n").repeat(200).as_bytes());
+        assert_eq!(rig.session.wants_input(), !is_costly, "{request}");
+    }
+}

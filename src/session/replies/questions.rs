@@ -6,6 +6,9 @@
 //! last. If they are much longer after all, reads and transactions that would make it owe more than
 //! [`OWED_BYTES_MAX`] get an error in their place.
 //!
+//! Writes that search a list or copy a value count as well. Their answers are short, but the last
+//! of a thousand would wait for longer than its deadline.
+//!
 //! A read of one whole string is none of them: it comes in parts (`long_reads`).
 
 use proto::limits::{OUTPUT_HIGH_WATER_BYTES, REQUESTS_IN_FLIGHT_MAX};
@@ -49,11 +52,14 @@ pub(super) fn weight_of(operation: &Operation<'_>, value_bytes_max: usize) -> u1
     match operation {
         Operation::Ask { call, .. } if Call::passes_by_all(call) => SEARCH_WEIGHT,
         Operation::Change { call } if Call::is_laborious(call) => DELIVERY_WEIGHT,
-        Operation::Change { call } => u16::from(Call::takes_elements(call)),
+        Operation::Change { call } => {
+            u16::from(Call::takes_elements(call) || Call::passes_by_all(call))
+        }
         Operation::Transaction { commands } | Operation::ReadTransaction { commands } => {
             transaction::count(commands).div_ceil(KEYS_PER_QUESTION) as u16
         }
         Operation::Ask { .. }
+        | Operation::TakeOver { .. }
         | Operation::Set { return_old: true, .. }
         | Operation::Delete { return_old: true, .. }
         | Operation::Expire { return_value: true, .. } => 1,

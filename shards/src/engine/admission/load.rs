@@ -1,10 +1,11 @@
 //! Which window a request takes room in, and how much.
 //!
-//! There are three to each leader, since what holds up one kind need not hold up another: a slow
-//! disk is nothing to reads, and a short write should not stand in line behind megabytes.
+//! There are four to each leader, since what holds up one kind need not hold up another: a slow
+//! disk is nothing to reads, and a short write should not stand in line behind megabytes, or behind
+//! searches of a long list.
 
 use crate::command::{
-    Command, Operation, has_encoded_commands, is_encoded_part, is_encoded_transaction,
+    Command, Operation, Weight, has_encoded_commands, is_encoded_part, is_encoded_transaction,
 };
 use crate::ids::Version;
 use crate::request::{ReadFrom, Request};
@@ -17,14 +18,28 @@ const HEAVY_WRITES_MAX: usize = 512;
 const LIGHT_WRITES_MAX: usize = 8_192;
 /// A read stands for an answer of which so many do (4 KiB). Nobody knows its length yet.
 const READS_MAX: usize = 256;
+/// So much [labor](Weight::labor) fills it: 32 searches, or some forty milliseconds. A replica
+/// has to do that for all leaders.
+const LABOR_MAX: usize = 8 << 10;
+/// A write is laborious from so much on.
+const LABOR_MIN: usize = 128;
+
+/// Whether an encoded command is a write that may be much work, whatever its length.
+#[inline]
+pub(super) fn is_laborious(encoded: &[u8]) -> bool {
+    Weight::of(encoded).labor >= LABOR_MIN
+}
 
 /// Whose window it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
     /// Reads that another core answers.
     Read,
-    /// Other writes than heavy ones, and such reads as are answered only behind a write.
+    /// Other writes than those below, and such reads as are answered only behind a write.
     Light,
+    /// Short writes that may be much work for every replica. Most of them turn out not to be, so
+    /// that what their window learns is no measure for any other.
+    Laborious,
     /// Writes of kilobytes, and first parts of values.
     Heavy,
 }
@@ -93,7 +108,7 @@ impl Scale {
         if kind == Kind::Read { self.window_bytes } else { self.write_window_bytes }
     }
 
-    /// What a request takes. Unless it is heavy that is nothing, where such are not counted.
+    /// What a request takes. For a read or a light write that is nothing, unless it `is_counted`.
     pub fn weigh(self, request: &Request, encoded: &[u8], is_counted: bool) -> Load {
         let (part, command_bytes) = (Part::Whole, encoded.len());
         let whole = |kind, bytes| {
@@ -125,8 +140,17 @@ impl Scale {
             }
             Some(_) => Load { part: Part::Further, ..heavy },
             None if bytes > 0 => heavy,
+            None if is_laborious(encoded) => {
+                whole(Kind::Laborious, command_bytes + self.labor_bytes(encoded))
+            }
             None => light(Kind::Light, self.window_bytes / LIGHT_WRITES_MAX),
         }
+    }
+
+    /// What the labor of a write counts for. It is a guess, so one alone leaves room in a window.
+    fn labor_bytes(self, encoded: &[u8]) -> usize {
+        let bytes = self.window_bytes.saturating_mul(Weight::of(encoded).labor) / LABOR_MAX;
+        bytes.min(self.write_window_bytes / 4)
     }
 }
 

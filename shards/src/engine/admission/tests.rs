@@ -141,6 +141,52 @@ fn a_light_request_waits_only_behind_its_own_connection_and_shard() {
     assert_eq!(lone.delayed(), 2);
 }
 
+/// It counts for a thirty-second of the window.
+const FAR: Operation<'_> = Operation::Overwrite { offset: 1 << 20, value: b"x" };
+
+#[test]
+fn laborious_writes_wait_for_each_other_and_hold_up_only_their_connections() {
+    let mut lone = Lone::leading();
+    lone.set(0, 1, FILLING);
+    (1..=17).for_each(|connection| lone.ask(connection, 0, b"key", FAR));
+    assert_eq!(lone.delayed(), 1, "a shard has half of the window");
+    lone.set(18, 0, b"light");
+    lone.ask(19, 0, b"key", Operation::Overwrite { offset: 1_000, value: b"x" });
+    assert_eq!(lone.delayed(), 1);
+    lone.set(17, 0, b"light");
+    assert_eq!(lone.delayed(), 2);
+    let answered = lone.catch_up().into_iter().map(|(connection, _)| connection);
+    assert!(answered.filter(|&connection| connection > 16).eq([18, 19, 17, 17]));
+}
+
+#[test]
+fn a_laborious_write_behind_a_heavy_one_does_not_wait_for_all_that_come_later() {
+    let mut lone = Lone::leading();
+    lone.set(0, 0, FILLING);
+    lone.set(1, 0, HEAVY);
+    (1..=200).for_each(|connection| lone.ask(connection, 0, b"key", FAR));
+    let answers = lone.catch_up();
+    assert_eq!(answers[..100].iter().filter(|(connection, _)| *connection == 1).count(), 2);
+}
+
+#[test]
+fn laborious_writes_that_had_no_turn_in_time_are_not_done() {
+    let mut lone = Lone::leading();
+    (0..100).for_each(|connection| lone.ask(connection, 0, b"key", FAR));
+    lone.miss_deadline();
+    let answers = lone.answers();
+    let count = |status| answers.iter().filter(|answer| answer.1 == status).count();
+    assert_eq!([Status::DeadlinePassed, Status::Overloaded].map(count), [16, 84]);
+}
+
+#[test]
+fn one_write_that_may_be_any_amount_of_work_leaves_room_for_others() {
+    let mut lone = Lone::leading();
+    lone.ask(0, 0, b"key", Operation::Overwrite { offset: 1 << 28, value: b"x" });
+    lone.ask(1, 0, b"key", FAR);
+    assert_eq!(lone.delayed(), 0);
+}
+
 #[test]
 fn what_waits_is_refused_as_not_done_when_the_log_fails() {
     let mut lone = Lone::leading();
@@ -266,7 +312,7 @@ fn a_heavy_write_stays_behind_a_light_one_of_its_connection_and_holds_up_no_othe
     lone.set(1, 0, HEAVY);
     lone.set(3, 0, LIGHT);
     let lines = &lone.engine.admission.shares[0].lines;
-    assert_eq!(lines.each_ref().map(|line| line.len()), [0, 2, 1, 0]);
+    assert_eq!(lines.each_ref().map(|line| line.len()), [0, 2, 0, 1, 0]);
     assert!(lone.catch_up().iter().all(|(_, status)| *status == Status::Ok));
 }
 

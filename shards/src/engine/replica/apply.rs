@@ -93,7 +93,7 @@ impl Replica {
         let index = Index(self.applied.0.0 + 1);
         self.held_keys.release();
         let removed = self.store.expired() + self.store.evicted();
-        let rewritten = self.store.rewritten_bytes();
+        let (handled, answered) = (self.store.handled_bytes(), courier.work.element_units());
         let found = self.log.clone().with_entry(index, |entry| {
             self.backlog.pop(entry.data.len());
             let own = self.take_own(index, Term(entry.term), courier);
@@ -115,8 +115,9 @@ impl Replica {
         self.log.set_applied(index, term);
         self.note_applied(courier);
         let removed = self.store.expired() + self.store.evicted() - removed;
-        let rewritten = self.store.rewritten_bytes() - rewritten;
-        courier.work.spend(removed, data_len + rewritten as usize);
+        let handled = self.store.handled_bytes() - handled;
+        let answered = courier.work.element_units() - answered;
+        courier.work.spend(removed + answered, data_len + handled as usize);
         Ok(())
     }
 
@@ -315,17 +316,25 @@ impl Replica {
         false
     }
 
-    /// Runs reads until the turn has answered with enough elements. Returns how many have run.
+    /// Runs reads until the turn has answered or searched enough. Returns how many have run.
     fn run_some(&mut self, running: Millis, reads: &Runnable, courier: &mut Courier<'_>) -> usize {
-        let mut ahead = reads.batch.ahead();
+        let (mut ahead, mut counted) = (reads.batch.ahead(), self.store.handled_bytes());
         for (number, parcel) in reads.batch.iter().enumerate() {
             let lookup = ahead.next_read(&self.store);
             self.run_read(lookup, running, &parcel, reads.barred_by, courier);
-            if is_encoded_question(parcel.command) && courier.work.has_answered_enough() {
+            if is_encoded_question(parcel.command) && self.has_read_enough(&mut counted, courier) {
                 return number + 1;
             }
         }
         reads.batch.len()
+    }
+
+    /// Tells the turn what the store has handled since it was last `counted`. Says whether further
+    /// reads are left to the next one.
+    pub(super) fn has_read_enough(&self, counted: &mut u64, courier: &mut Courier<'_>) -> bool {
+        let handled = self.store.handled_bytes();
+        courier.work.note_searched(handled - std::mem::replace(counted, handled));
+        courier.work.has_answered_enough()
     }
 
     /// Runs reads, which `barred_by` bars, at the applied state and as of shard time `running`.

@@ -194,10 +194,10 @@ impl Replica {
         false
     }
 
-    /// Runs reads until the turn has answered with enough elements. Returns how many have run.
+    /// Runs reads until the turn has answered or searched enough. Returns how many have run.
     fn run_as_follower(&mut self, reads: &Runnable, courier: &mut Courier<'_>) -> usize {
         let (shard, view) = (self.shard, self.view());
-        let mut ahead = reads.batch.ahead();
+        let (mut ahead, mut counted) = (reads.batch.ahead(), self.store.handled_bytes());
         for (number, parcel) in reads.batch.iter().enumerate() {
             let lookup = ahead.next_read(&self.store);
             let Ok((command, _)) = Command::decode(parcel.command) else {
@@ -216,7 +216,7 @@ impl Replica {
                 ReadOutcome::Due => self.follower_reads.push_due(&parcel, reads),
             }
             let may_end = is_encoded_question(parcel.command) && !reads.was_due();
-            if may_end && courier.work.has_answered_enough() {
+            if may_end && self.has_read_enough(&mut counted, courier) {
                 return number + 1;
             }
         }

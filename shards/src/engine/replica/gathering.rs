@@ -64,6 +64,13 @@ pub(super) struct Gathered {
 }
 
 impl Gathered {
+    /// Adds a read that runs behind the writes which are there so far.
+    #[inline]
+    pub fn take_along(&mut self, parcel: &Parcel<'_>) {
+        self.riders.push(self.builder.len(), parcel);
+        self.builder.count_read(parcel.command);
+    }
+
     /// Takes it apart again: visits its commands, and the reads between them, in order.
     pub fn scatter(mut self, mut visit: impl FnMut(&Parcel<'_>)) {
         let ordered = self.bars_reads;
@@ -223,7 +230,7 @@ impl Replica {
                 }
                 (false, false) => self.gather(parcel),
                 (false, true) => match self.gathered.back_mut() {
-                    Some(gathered) => gathered.riders.push(gathered.builder.len(), parcel),
+                    Some(gathered) => gathered.take_along(parcel),
                     // The write it was to follow is gone, or was another client's: its own may be
                     // proposed.
                     None => self.reads.push(parcel, self.last_proposed()),

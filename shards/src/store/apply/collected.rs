@@ -3,7 +3,9 @@
 use super::super::entries::{Content, Entry};
 use super::segmented::needs_segments;
 use super::{Effect, OldValue, Target};
-use crate::collections::{self, Becomes, Call, Found, Kind, PACKED_BYTES_MAX};
+use crate::collections::{
+    self, Action, Becomes, Call, Elements, Found, Kind, PACKED_BYTES_MAX, Segmented,
+};
 use crate::ids::{Millis, Version};
 use crate::reply::Status;
 use crate::store::arena::Address;
@@ -51,7 +53,7 @@ impl Store {
         prefetch_bytes(value.unwrap_or_default(), PACKED_BYTES_MAX);
         let changed = collections::change(call, value, &mut new, &mut answer);
         // It has passed by all of the old value, whatever has come of that.
-        self.rewritten_bytes += (new.len() + value.map_or(0, <[u8]>::len)) as u64;
+        self.handled_bytes += (new.len() + value.map_or(0, <[u8]>::len)) as u64;
         let effect = match changed {
             Err(status) => self.refuse(target, status, OldValue::Drop),
             Ok(changed) => {
@@ -149,6 +151,8 @@ impl Store {
                 return Outcome { version, ..Outcome::bare(status) };
             }
         };
+        let long = entry.and_then(|entry| self.entries.collection(entry.reference()?));
+        self.handled_bytes += long.map_or(0, |long| passed_bytes(long, &call, &answer));
         self.parting = answer;
         let Some(address) = found else {
             let bare = Outcome::bare(Status::NotFound);
@@ -169,8 +173,31 @@ impl Store {
         }
     }
 
-    /// Bytes of collections that changes have read and put together since this replica started.
-    pub(crate) fn rewritten_bytes(&self) -> u64 {
-        self.rewritten_bytes
+    /// Bytes that commands have gone through or put together since this replica started, besides
+    /// those that they brought along or answered with. It tells work, and is no part of the state.
+    pub(crate) fn handled_bytes(&self) -> u64 {
+        self.handled_bytes
+    }
+}
+
+/// About what a question has gone through of a long collection, to come to `answer`.
+fn passed_bytes(collection: &Segmented, call: &Call<'_>, answer: &[u8]) -> u64 {
+    /// As many as take as long as to find a member by chance.
+    const PICK_BYTES: u64 = 256;
+    let number = |element: Option<&[u8]>| Some(u64::from_le_bytes(element?.try_into().ok()?));
+    let (found, [rank, wanted]) = (Elements::of(answer), call.numbers);
+    match call.action {
+        Action::Pick => found.count() as u64 * PICK_BYTES,
+        Action::Search => {
+            let length = collection.len() as u64;
+            let limit = { call.elements }.nth(1).and_then(number);
+            let passed = match found.last().and_then(number) {
+                Some(last) if found.count() as i64 == wanted && rank > 0 => last,
+                Some(last) if found.count() as i64 == wanted => length.saturating_sub(last),
+                _ => limit.map_or(length, |limit| limit.min(length)),
+            };
+            passed * collection.accounted_bytes().div_ceil(length.max(1))
+        }
+        _ => 0,
     }
 }

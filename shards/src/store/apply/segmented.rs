@@ -51,7 +51,7 @@ impl Store {
     ) -> Effect {
         let packed = target.found.map(|entry| self.entries.get(entry).value());
         let packed = packed.unwrap_or_default();
-        self.rewritten_bytes += (2 * packed.len() + call.elements.bytes().len()) as u64;
+        self.handled_bytes += (2 * packed.len() + call.elements.bytes().len()) as u64;
         let mut collection = Segmented::of_packed(call.kind, packed, self.key_secret);
         let mut answer = Vec::new();
         let changed = match collection.change_at(self.stamp, call, &mut answer) {
@@ -111,8 +111,8 @@ impl Store {
         let searched = searched + collection.passed_bytes() - passed;
         let reference = Reference::to(collection, reference.name);
         self.bytes = self.bytes - before + after;
-        self.rewritten_bytes += written + (call.elements.bytes().len() + TOUCHED_BYTES) as u64;
-        self.rewritten_bytes += searched.max(before.abs_diff(after));
+        self.handled_bytes += written + (call.elements.bytes().len() + TOUCHED_BYTES) as u64;
+        self.handled_bytes += searched.max(before.abs_diff(after));
         let changed = match changed {
             Ok(changed) => changed,
             Err(status) => return self.refuse(target, status, OldValue::Drop),

@@ -26,7 +26,7 @@ impl Store {
         let entry = self.entries.get(source);
         let (flags, deadline, reference) = (entry.flags(), entry.deadline(), entry.reference());
         let mut value = entry.value().to_vec();
-        self.rewritten_bytes += 2 * value.len() as u64;
+        self.handled_bytes += 2 * value.len() as u64;
         let collection = reference.and_then(|reference| self.entries.collection(reference));
         let bytes = accounted_bytes(target.key.len(), value.len(), true, true)
             + collection.map_or(0, Segmented::accounted_bytes);
@@ -44,7 +44,7 @@ impl Store {
         }
         if let Some(copy) = copy {
             self.bytes += copy.accounted_bytes();
-            self.rewritten_bytes += copy.accounted_bytes() / COPIED_SHARE;
+            self.handled_bytes += copy.accounted_bytes() / COPIED_SHARE;
             value = Reference::to(&copy, target.version).encode().to_vec();
             self.entries.add_collection(target.version, copy);
         }

@@ -12,9 +12,9 @@ use crate::collections::answer_bytes;
 use crate::command::{Command, Keys, Operation, VALUE_BYTES_MAX};
 use crate::ids::Millis;
 use crate::reply::Status;
+use crate::store::alter::examined_bytes;
 use crate::store::arena::Address;
 use crate::store::{Ahead, Answer, Lookup, Outcome, ReadOutcome, Store};
-use crate::strings::Question;
 use crate::transaction::{self, Answers};
 
 /// Bytes of answers after which a transaction reads no more: four times as many as it may return.
@@ -139,8 +139,8 @@ impl Store {
     #[inline]
     fn bytes_to_examine(&self, lookup: Lookup, command: &Command<'_>) -> usize {
         let Operation::Examine { question, .. } = command.operation else { return 0 };
-        let asked = Question::decode(question).zip(self.find_again(lookup, command.key));
-        asked.map_or(0, |(asked, entry)| asked.bytes_max(self.entries.get(entry).value().len()))
+        let found = self.find_again(lookup, command.key);
+        found.map_or(0, |entry| examined_bytes(question, self.entries.get(entry).value().len()))
     }
 }
 

@@ -382,10 +382,10 @@ fn a_change_of_a_long_collection_counts_for_the_segments_that_it_comes_by() {
     let names: Vec<_> = (0..50_000).map(|number| format!("{number:020}")).collect();
     let names: Vec<_> = names.iter().map(String::as_str).collect();
     let mut work_of = |key, kind, action, elements: &[&str]| {
-        let before = bench.store.rewritten_bytes();
+        let before = bench.store.handled_bytes();
         let call = call(kind, action, elements);
         assert_eq!(bench.apply(key, Operation::Change { call: &call }).status, Status::Ok);
-        bench.store.rewritten_bytes() - before
+        bench.store.handled_bytes() - before
     };
     work_of("set", Kind::Set, Action::Put, &names[100..]);
     let one = work_of("set", Kind::Set, Action::Put, &names[..1]);
