@@ -44,7 +44,7 @@ use crate::net::runtime::yield_now;
 use crate::net::stream::{Stream, Transfer, Transport};
 use crate::net::timers::{sleep, with_deadline};
 use crate::pubsub::PubSub;
-use crate::pubsub::listeners::Message;
+use crate::pubsub::bundle::Bundle;
 use crate::session::clients::ClientDirectory;
 use crate::session::{BufferPool, Session, SessionContext};
 
@@ -234,9 +234,9 @@ impl Client {
         self.session.finish_script(sequence, reply, buffers);
     }
 
-    /// Takes a message of somebody that the client listens to. Returns how many bytes that adds.
-    pub fn push(&mut self, message: &Message<'_>, buffers: &mut BufferPool) -> usize {
-        let length = self.session.push(message, buffers);
+    /// Takes messages of somebody that the client listens to. Returns how many bytes that adds.
+    pub fn push(&mut self, bundle: &mut Bundle, buffers: &mut BufferPool) -> usize {
+        let length = self.session.push(bundle, buffers);
         if self.session.is_aborted() {
             // It is owed more than any client may be, and might never make room for that.
             self.break_off();

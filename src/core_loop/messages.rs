@@ -6,8 +6,8 @@
 //! hold up heartbeats, and answers take the turn lane.
 //!
 //! A send costs as much as to hand out dozens of messages. So while there are more than a turn has
-//! time for, listeners are sent theirs only every [`GATHERING_TIME`]. A turn sends to no more than
-//! [`SENDS_MAX`] of them.
+//! time for, listeners are sent theirs only every [`GATHERING_TIME`], and less often where to send
+//! to all takes longer than that. A turn sends to no more than [`SENDS_MAX`] of them.
 //!
 //! A message is copied for each client, and a client that does not take its messages owes memory to
 //! everybody. Beyond [`PUSHED_BYTES_MAX`] messages wait until clients have taken some, and if that
@@ -35,8 +35,12 @@ const PUSHED_BYTES_MAX: usize = 256 << 20;
 const GATHERED_BYTES_MAX: usize = 32 << 20;
 /// How long a turn deals with messages.
 const TIME_MAX: Duration = Duration::from_millis(1);
-/// How long messages that were handed out wait for those that are still to be.
+/// How long messages that were handed out wait for those that are still to be,
 pub const GATHERING_TIME: Nanos = Nanos(10_000_000);
+/// or so long for each listener that has some, which is a little more than a send takes,
+const LISTENER_TIME: Nanos = Nanos(25_000);
+/// up to this.
+const GATHERING_TIME_MAX: Nanos = Nanos(100_000_000);
 /// Listeners that are sent their messages in one turn: each takes some microseconds. With fewer,
 /// the other work of so many more turns would make publishers take this core for one that is late.
 pub const SENDS_MAX: usize = if cfg!(test) { 8 } else { 1_024 };
@@ -55,6 +59,14 @@ pub struct Gathered {
     since: Nanos,
     /// Whether they are being sent, which takes several turns. No more are handed out meanwhile.
     is_leaving: bool,
+}
+
+impl Gathered {
+    /// When they are sent although more are to follow.
+    fn deadline(&self) -> Nanos {
+        let sending = LISTENER_TIME.0 * self.listeners.len() as u64;
+        Nanos(self.since.0 + sending.clamp(GATHERING_TIME.0, GATHERING_TIME_MAX.0))
+    }
 }
 
 impl State {
@@ -100,18 +112,16 @@ impl State {
                 steps += 1;
                 let is_late = steps.is_multiple_of(STEPS_MAX) && clock::monotonic().0 > until;
                 if is_late || self.gathered.is_leaving || !self.has_room_for_messages() {
-                    duty.rest();
                     self.pubsub.duties.push_front(duty);
                     // Without room it is tried again when clients may have taken some.
                     follow_ups.again |= is_late;
-                    if !is_late || self.now.monotonic.0 >= self.gathered.since.0 + GATHERING_TIME.0
-                    {
+                    if !is_late || self.now.monotonic >= self.gathered.deadline() {
                         self.end_gathering(follow_ups);
                     }
                     return;
                 }
                 match duty.go_on(self.here, &self.pubsub.listeners) {
-                    Step::Message => self.hand_out(&duty),
+                    Step::Message => self.hand_out(&mut duty),
                     Step::Tried => steps = steps.next_multiple_of(STEPS_MAX) - 1,
                     Step::Answered => {}
                     Step::Done => break,
@@ -126,14 +136,14 @@ impl State {
         self.end_gathering(follow_ups);
     }
 
-    /// Hands the next message to the next client.
-    fn hand_out(&mut self, duty: &Duty) {
-        let Some((id, message)) = duty.current() else { return };
+    /// Hands the next messages to the next client.
+    fn hand_out(&mut self, duty: &mut Duty) {
+        let Some((id, bundle)) = duty.current() else { return };
         let id = ConnectionId(id);
         let Some(client) = self.clients.get_mut(id) else { return };
-        let length = client.push(&message, &mut self.buffers);
+        let length = client.push(bundle, &mut self.buffers);
         self.pushed_bytes += length;
-        self.counters.messages_delivered += 1;
+        self.counters.messages_delivered += bundle.messages() as u64;
         self.gathered.bytes += length;
         if self.gathered.listeners.is_empty() {
             self.gathered.since = self.now.monotonic;
@@ -196,5 +206,19 @@ impl State {
             }
         }
         self.pushed_bytes <= PUSHED_BYTES_MAX
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_for_a_crowd_are_gathered_for_longer_and_not_for_ever() {
+        let deadline_ms = |count| {
+            let listeners = (0..count).map(ConnectionId).collect();
+            Gathered { listeners, ..Gathered::default() }.deadline().0 / 1_000_000
+        };
+        assert_eq!([1, 2_000, 100_000].map(deadline_ms), [10, 50, 100]);
     }
 }

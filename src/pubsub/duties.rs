@@ -14,7 +14,8 @@ use bytes::Bytes;
 use proto::notes::{Answer, Answers, Call, Reach, Round, Task};
 use shards::ids::Address;
 
-use super::listeners::{Listeners, Message, Tried};
+use super::bundle::Bundle;
+use super::listeners::{Listeners, Tried};
 
 /// What the names in the answers to one round may take, in bytes.
 const NAMED_BYTES_MAX: usize = 16 << 20;
@@ -42,17 +43,56 @@ struct Naming {
     names: Vec<Bytes>,
 }
 
-/// A message that is being handed out.
+/// Messages that are being handed out.
 #[derive(Debug)]
 struct Delivery {
-    call: Call,
+    bundle: Bundle,
     receivers: IntoIter<Receiver>,
-    current: Receiver,
+    /// The client that gets them now.
+    current: u32,
     /// The patterns that have yet to be tried, if any.
     patterns: Option<Tried>,
     count: u64,
-    /// Whether somebody may have ceased to listen since the receivers were looked up.
-    is_old: bool,
+    /// [`Listeners::departures`] when it began. While that stays, all receivers still listen.
+    departures: u64,
+}
+
+impl Delivery {
+    /// That of the message of `call`, and of the `next` ones that can go with it. The first
+    /// patterns are tried.
+    fn begin(call: Call, next: &mut IntoIter<Call>, listeners: &Listeners) -> Self {
+        let (mut receivers, mut patterns) = (listeners.of_channel(&call), None);
+        if listeners.has_patterns_for(&call) {
+            let (more, rest) = listeners.of_patterns(&call, Bound::Unbounded);
+            receivers.extend(more);
+            patterns = rest;
+        }
+        let mut bundle = Bundle::new(call);
+        // Who listens under two names gets a message for both before the next one.
+        if let ([(_, first), .., (_, last)], None) = (&receivers[..], &patterns)
+            && first == last
+        {
+            bundle.fill(next, first.as_deref().map_or(0, <[u8]>::len));
+        }
+        let (receivers, departures) = (receivers.into_iter(), listeners.departures());
+        Delivery { bundle, receivers, current: 0, patterns, count: 0, departures }
+    }
+
+    /// Finds the next receiver, or tries more patterns; `None` when there is neither.
+    fn go_on(&mut self, listeners: &Listeners) -> Option<Step> {
+        let (call, are_all_there) =
+            (self.bundle.first(), self.departures == listeners.departures());
+        let next = self.receivers.find(|receiver| are_all_there || listeners.has(call, receiver));
+        if let Some((client, pattern)) = next {
+            self.count += 1;
+            self.current = client;
+            self.bundle.address(pattern, self.receivers.len() > 0);
+            return Some(Step::Message);
+        }
+        let (receivers, rest) = listeners.of_patterns(call, self.patterns.take()?);
+        (self.receivers, self.patterns) = (receivers.into_iter(), rest);
+        Some(Step::Tried)
+    }
 }
 
 /// Who gets a message, and the pattern that is the reason if there is one.
@@ -61,7 +101,7 @@ pub type Receiver = (u32, Option<Rc<[u8]>>);
 /// What [`Duty::go_on`] came to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// There is a message for a client: [`Duty::current`].
+    /// There are messages for a client: [`Duty::current`].
     Message,
     /// Some more patterns were tried, which may have taken long.
     Tried,
@@ -88,23 +128,13 @@ impl Duty {
 
     /// Takes the next step on the core `here`.
     pub fn go_on(&mut self, here: Address, listeners: &Listeners) -> Step {
-        if let Some(mut delivery) = self.delivery.take() {
-            while let Some(receiver) = delivery.receivers.next() {
-                if delivery.is_old && !listeners.has(&delivery.call, &receiver) {
-                    continue;
-                }
-                delivery.count += 1;
-                delivery.current = receiver;
-                self.delivery = Some(delivery);
-                return Step::Message;
+        if let Some(delivery) = &mut self.delivery {
+            if let Some(step) = delivery.go_on(listeners) {
+                return step;
             }
-            if let Some(from) = delivery.patterns.take() {
-                let (receivers, rest) = listeners.of_patterns(&delivery.call, from);
-                (delivery.receivers, delivery.patterns) = (receivers.into_iter(), rest);
-                self.delivery = Some(delivery);
-                return Step::Tried;
-            }
-            self.answers.push(Answer { counts: vec![delivery.count], ..Answer::default() });
+            let answer = Answer { counts: vec![delivery.count], ..Answer::default() };
+            self.answers.extend(std::iter::repeat_n(answer, delivery.bundle.messages()));
+            self.delivery = None;
             return Step::Answered;
         }
         if let Some(naming) = self.naming.take() {
@@ -132,28 +162,14 @@ impl Duty {
                 return Step::Answered;
             }
         }
-        self.delivery = Some(Delivery {
-            receivers: listeners.of_channel(&call).into_iter(),
-            current: (0, None),
-            patterns: (!call.is_sharded).then_some(Bound::Unbounded),
-            call,
-            count: 0,
-            is_old: false,
-        });
-        self.go_on(here, listeners)
+        let has_patterns = listeners.has_patterns_for(&call);
+        self.delivery = Some(Delivery::begin(call, &mut self.calls, listeners));
+        if has_patterns { Step::Tried } else { self.go_on(here, listeners) }
     }
 
-    /// The client that is next, and its message; nothing unless [`go_on`](Self::go_on) said so.
-    pub fn current(&self) -> Option<(u32, Message<'_>)> {
-        let Delivery { call, current: (client, pattern), .. } = self.delivery.as_ref()?;
-        Some((*client, Message { pattern: pattern.as_deref(), ..Message::of(call) }))
-    }
-
-    /// Notes that it will be gone on with at another time.
-    pub fn rest(&mut self) {
-        if let Some(delivery) = &mut self.delivery {
-            delivery.is_old = true;
-        }
+    /// The client that is next, and its messages; nothing unless [`go_on`](Self::go_on) said so.
+    pub fn current(&mut self) -> Option<(u32, &mut Bundle)> {
+        self.delivery.as_mut().map(|delivery| (delivery.current, &mut delivery.bundle))
     }
 
     /// The answers, when all is done.
@@ -185,10 +201,13 @@ impl Duty {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
+    use proto::resp::Version;
     use shards::ids::{CoreIndex, NodeId};
 
     use super::*;
-    use crate::pubsub::listeners::Topic;
+    use crate::pubsub::listeners::{Message, Topic};
     use crate::pubsub::message;
 
     fn core(node: u16, core: u16) -> Address {
@@ -214,14 +233,83 @@ mod tests {
         assert!(listeners.add(6, Topic::Pattern, b"n*"));
         let calls = vec![message(false, b"news", b"1"), message(false, b"news", b"2")];
         let mut duty = Duty::new(core(2, 0), Round { number: 7, calls });
+        assert_eq!(duty.go_on(core(1, 0), &listeners), Step::Tried);
         assert_eq!(duty.go_on(core(1, 0), &listeners), Step::Message);
-        duty.rest();
         listeners.leave(3);
         listeners.leave(6);
         assert_eq!(receivers(&mut duty, &listeners), [2, 4, 5, 1, 2, 4, 5]);
         let Answers { number, answers } = duty.finish();
         let counts: Vec<_> = answers.iter().map(|answer| answer.counts[0]).collect();
         assert_eq!((number, counts), (7, vec![4, 4]));
+    }
+
+    /// Hands messages out to clients of which every third speaks RESP3. Each has to get the same as
+    /// if they had come one by one. Returns in how many pieces that was.
+    fn pieces(subscriptions: &[(u32, Topic, &str)], calls: Vec<Call>) -> usize {
+        let version = |client| if client % 3 == 0 { Version::Resp3 } else { Version::Resp2 };
+        let (mut expected, mut counts) = (BTreeMap::new(), vec![0; calls.len()]);
+        for (call, count) in calls.iter().zip(&mut counts) {
+            for &(client, topic, name) in subscriptions {
+                let pattern = (topic == Topic::Pattern).then_some(name.as_bytes());
+                if call.is_sharded == (topic == Topic::ShardChannel)
+                    && crate::commands::glob::matches(name.as_bytes(), &call.names[0])
+                {
+                    let message = Message { pattern, ..Message::of(call) };
+                    message.encode(version(client), expected.entry(client).or_default());
+                    *count += 1;
+                }
+            }
+        }
+        let (mut listeners, mut got, mut pieces) = (Listeners::default(), BTreeMap::new(), 0);
+        for &(client, topic, name) in subscriptions {
+            assert!(listeners.add(client, topic, name.as_bytes()));
+        }
+        let mut duty = Duty::new(core(2, 0), Round { number: 1, calls });
+        while let step = duty.go_on(core(1, 0), &listeners)
+            && step != Step::Done
+        {
+            if let Some((client, bundle)) = duty.current().filter(|_| step == Step::Message) {
+                bundle.encode(version(client), got.entry(client).or_default());
+                pieces += 1;
+            }
+        }
+        assert!(got == expected, "somebody has got something else");
+        assert!(duty.finish().answers.iter().map(|answer| answer.counts[0]).eq(counts));
+        pieces
+    }
+
+    #[test]
+    fn messages_in_a_row_are_handed_out_together_and_nobody_can_tell() {
+        let all = |topic, name| (1..=6).map(move |client| (client, topic, name));
+        let mut subscriptions: Vec<_> = all(Topic::Channel, "a").collect();
+        subscriptions.extend(all(Topic::Channel, "b").chain(all(Topic::ShardChannel, "b")));
+        let channels = [(false, b"a"), (false, b"b"), (true, b"b"), (false, b"a")];
+        let calls = |bytes: usize| {
+            let rows = channels.iter().flat_map(|channel| [channel; 4]).zip(0..);
+            rows.map(|(&(is_sharded, name), n)| message(is_sharded, name, &vec![n; bytes]))
+                .collect()
+        };
+        for (bytes, bundles) in [(1, 4), (12_000, 8), (40_000, 16)] {
+            assert_eq!(pieces(&subscriptions, calls(bytes)), 6 * bundles);
+        }
+        let mut patterns: Vec<_> = all(Topic::Pattern, "?").collect();
+        assert_eq!(pieces(&patterns, calls(1)), 6 * 3);
+        patterns.extend(all(Topic::Pattern, "a*"));
+        pieces(&patterns, calls(1));
+        subscriptions.extend(patterns);
+        pieces(&subscriptions, calls(1));
+        // More than are tried at once come before those that match.
+        let others: Vec<_> = (0..300).map(|number| number.to_string()).collect();
+        subscriptions.extend(others.iter().map(|name| (1, Topic::Pattern, &name[..])));
+        pieces(&subscriptions, calls(1));
+    }
+
+    #[test]
+    fn a_question_about_a_channel_is_not_taken_for_its_next_message() {
+        let first = message(false, b"news", b"1");
+        let mut calls = vec![Call { task: Task::Count.into(), ..first.clone() }].into_iter();
+        Bundle::new(first).fill(&mut calls, 0);
+        assert_eq!(calls.len(), 1);
     }
 
     #[test]

@@ -54,6 +54,7 @@ pub struct Listeners {
     /// What each connection listens to, by [`Topic`].
     connections: AHashMap<u32, [BTreeSet<Rc<[u8]>>; 3]>,
     bytes: usize,
+    departures: u64,
 }
 
 /// A message as a client gets it.
@@ -117,6 +118,7 @@ impl Listeners {
             return;
         }
         self.bytes -= name.len() + OVERHEAD_BYTES;
+        self.departures += 1;
         if let Some(listening) = self.names[place].get_mut(name) {
             listening.remove(&connection);
             if listening.is_empty() {
@@ -155,6 +157,16 @@ impl Listeners {
     /// How many different names somebody listens to, by [`Topic`].
     pub fn totals(&self) -> [usize; 3] {
         self.names.each_ref().map(|names| names.len())
+    }
+
+    /// How many subscriptions have ended so far.
+    pub fn departures(&self) -> u64 {
+        self.departures
+    }
+
+    /// Whether there are patterns to be tried for the message that a call delivers.
+    pub fn has_patterns_for(&self, call: &Call) -> bool {
+        !call.is_sharded && !self.names[Topic::Pattern as usize].is_empty()
     }
 
     /// Who gets the message that a call delivers for listening to its channel.

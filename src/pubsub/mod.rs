@@ -12,6 +12,7 @@
 //! those of one publisher in their order, for as long as the links hold. Messages on links that
 //! break are lost, as are those for a core that does not answer and is sent too much.
 
+pub mod bundle;
 pub mod duties;
 pub mod exchange;
 pub mod listeners;

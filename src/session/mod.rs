@@ -41,7 +41,7 @@ pub use replies::CoreReads;
 
 use crate::net::protection::TLS_HANDSHAKE;
 use crate::pubsub::PubSub;
-use crate::pubsub::listeners::Message;
+use crate::pubsub::bundle::Bundle;
 use binary::BinaryState;
 use clients::ClientDirectory;
 use resp::RespState;
@@ -199,14 +199,14 @@ impl Session {
         self.connection.finish_script(sequence, reply, buffers);
     }
 
-    /// Takes a message of somebody that the client listens to.
+    /// Takes messages of somebody that the client listens to.
     /// Returns how many bytes that takes.
-    pub fn push(&mut self, message: &Message<'_>, buffers: &mut BufferPool) -> usize {
+    pub fn push(&mut self, bundle: &mut Bundle, buffers: &mut BufferPool) -> usize {
         let Protocol::Resp(state) = &self.protocol else { return 0 };
         let (version, mut length) = (state.version(), 0);
         self.connection.replies.push(buffers, |out| {
             let before = out.len();
-            message.encode(version, out);
+            bundle.encode(version, out);
             length = out.len() - before;
         });
         length

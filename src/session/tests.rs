@@ -183,8 +183,8 @@ impl Rig {
             loop {
                 match duty.go_on(here, &self.pubsub.listeners) {
                     Step::Message => {
-                        let (_, message) = duty.current().expect("a message");
-                        self.session.push(&message, &mut self.buffers);
+                        let (_, bundle) = duty.current().expect("a message");
+                        self.session.push(bundle, &mut self.buffers);
                     }
                     Step::Tried | Step::Answered => {}
                     Step::Done => break,

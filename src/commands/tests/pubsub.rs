@@ -5,7 +5,8 @@ use shards::contract::Durability;
 use shards::reply::Status;
 
 use super::dialogue;
-use crate::pubsub::listeners::Message;
+use crate::pubsub::bundle::Bundle;
+use crate::pubsub::message;
 use crate::session::PortKind;
 use crate::session::tests::{Rig, Shuffle};
 
@@ -204,9 +205,9 @@ fn messages_of_transactions_and_scripts_follow_the_writes_that_were_asked_before
 fn a_message_counts_for_all_that_is_sent_of_it() {
     let mut rig = Rig::new(PortKind::AnyCore);
     rig.command("PING");
-    let pattern = Some(&[b'*'; 4_000][..]);
-    let message = Message { is_sharded: false, pattern, channel: b"a", payload: b"" };
-    assert_eq!(rig.session.push(&message, &mut rig.buffers), rig.output().len());
+    let mut bundle = Bundle::new(message(false, b"a", b""));
+    bundle.address(Some([b'*'; 4_000].into()), false);
+    assert_eq!(rig.session.push(&mut bundle, &mut rig.buffers), rig.output().len());
 }
 
 #[test]
@@ -245,8 +246,7 @@ fn a_message_is_not_kept_back_for_a_publication_under_way() {
     rig.command("HELLO 3");
     rig.command("SUBSCRIBE a");
     rig.feed(b"PUBLISH b x\r\n");
-    let message = Message { is_sharded: false, pattern: None, channel: b"a", payload: b"y" };
-    rig.session.push(&message, &mut rig.buffers);
+    rig.session.push(&mut Bundle::new(message(false, b"a", b"y")), &mut rig.buffers);
     assert!(text(rig.session.output()).contains("message"));
     assert!(!rig.session.may_output_wait(Durability::Memory));
 }
