@@ -19,6 +19,7 @@
 pub mod images;
 pub mod rounds;
 pub mod stage;
+mod unpublished;
 
 use proto::resp::request::Arguments;
 use proto::resp::{encode, parse_integer};

@@ -38,10 +38,7 @@ impl Budget {
     /// ended at the next instruction.
     pub fn begin(&self, lua: &Lua, time: Duration) -> mlua::Result<()> {
         self.pattern_steps.set(0);
-        self.deadline.replace_with(|former| match former {
-            Some(former) => Some(former.renewed(time)),
-            None => Some(ProcessorDeadline::after(time)),
-        });
+        self.deadline.replace_with(|former| Some(ProcessorDeadline::following(*former, time)));
         let budget = self.clone();
         let is_over = || mlua::Error::runtime("ERR the script takes too long and was ended");
         let triggers = |count| HookTriggers::new().every_nth_instruction(count);

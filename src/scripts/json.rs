@@ -10,6 +10,7 @@ use mlua::{Lua, Value};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
 use super::budget::Budget;
+use super::memory;
 
 /// After how many values the clock is looked at.
 const VALUES_PER_LOOK: usize = 256;
@@ -20,8 +21,10 @@ const VALUES_PER_LOOK: usize = 256;
 /// If it is no JSON, or takes more memory or time than the script has left.
 pub fn decode(lua: &Lua, text: &[u8], budget: &Budget) -> mlua::Result<Value> {
     let mut json = serde_json::Deserializer::from_slice(text);
-    let value = Reader { lua, budget, values: &Cell::new(0) }.deserialize(&mut json);
-    value.and_then(|value| json.end().map(|()| value)).map_err(mlua::Error::external)
+    memory::decoding(lua, text, || {
+        let value = Reader { lua, budget, values: &Cell::new(0) }.deserialize(&mut json);
+        value.and_then(|value| json.end().map(|()| value)).map_err(mlua::Error::external)
+    })
 }
 
 #[derive(Clone, Copy)]

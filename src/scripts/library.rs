@@ -122,7 +122,7 @@ impl Deref for Text {
 /// What one core has taken from the [`Library`].
 #[derive(Debug, Default)]
 pub struct Loans {
-    texts: HashMap<Digest, Text>,
+    texts: ahash::AHashMap<Digest, Text>,
     bytes: usize,
     /// Those of the library, from before the first of these was taken.
     losses: u64,

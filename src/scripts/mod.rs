@@ -14,23 +14,22 @@ mod budget;
 pub mod header;
 mod json;
 pub mod library;
+mod memory;
 pub mod time_limits;
 mod values;
 
-use std::collections::HashMap;
-
+use ahash::AHashMap;
 use mlua::chunk::ChunkMode;
 use mlua::state::{GcIncParams, GcMode};
-use mlua::{Function, Lua, LuaOptions, StdLib, Table, Value, Variadic};
+use mlua::{Function, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value};
 use proto::resp::{Version, encode};
 
 use budget::Budget;
 use library::{Digest, digest_of};
+use memory::MEMORY_BYTES_MAX;
 use time_limits::TimeLimits;
-use values::{Writer, error_table, to_lua};
+use values::{Fields, Writer, to_lua};
 
-/// Memory that the scripts of a core may have, in bytes.
-const MEMORY_BYTES_MAX: usize = 48 << 20;
 /// With more than this the garbage of a script is collected when it has ended: Lua would wait until
 /// there is twice as much, which might never fit.
 const MEMORY_BYTES_KEPT: usize = 8 << 20;
@@ -61,7 +60,8 @@ struct Machine {
     /// Runs a script: returns whether it came to its end, and its result or error.
     guard: Function,
     budget: Budget,
-    compiled: HashMap<Digest, Function>,
+    fields: Fields,
+    compiled: AHashMap<Digest, Function>,
     /// Length of their texts.
     compiled_bytes: usize,
 }
@@ -78,10 +78,10 @@ pub struct Given<'a> {
 }
 
 impl Given<'_> {
-    /// Whether Lua has room for it in any case, with what [`Scripts::tidy_up`] leaves.
-    fn is_small(&self) -> bool {
+    /// What it takes in Lua, at most.
+    fn bytes_max(&self) -> usize {
         let words = self.keys.iter().chain(self.arguments);
-        words.map(|word| word.len() + STRING_HEAD_BYTES).sum::<usize>() <= MEMORY_BYTES_KEPT
+        words.map(|word| word.len() + STRING_HEAD_BYTES).sum()
     }
 }
 
@@ -95,7 +95,7 @@ impl Scripts {
     }
 
     /// Runs a script and returns its reply in RESP. `call` carries out a command, given as a
-    /// request in RESP, and returns its reply in RESP2.
+    /// request in RESP, and writes its reply in RESP2 to an empty buffer.
     ///
     /// # Errors
     /// What went wrong, as the text of an error reply.
@@ -103,23 +103,26 @@ impl Scripts {
         &mut self,
         (digest, text): (Digest, &[u8]),
         given: Given<'_>,
-        mut call: impl FnMut(&[u8]) -> Vec<u8>,
+        mut call: impl FnMut(&[u8], &mut Vec<u8>),
     ) -> Result<Vec<u8>, String> {
         let function = self.function(digest, text)?;
         let time = self.time_limits.script;
         let machine = self.machine()?;
-        let lua = &machine.lua;
+        let (lua, fields) = (&machine.lua, &machine.fields);
+        let [mut request, mut reply] = [USUAL_BYTES; 2].map(Vec::with_capacity);
+        let invoke = move |lua: &Lua, words: MultiValue| {
+            reply.clear();
+            match write_request(&words, &mut request) {
+                Ok(()) => call(&request, &mut reply),
+                Err(text) => encode::error(&mut reply, text.as_bytes()),
+            }
+            to_lua(lua, fields, &reply)
+        };
         let reply = lua.scope(|scope| {
-            let invoke = move |lua: &Lua, words: Variadic<Value>| match request_of(&words) {
-                Ok(request) => to_lua(lua, &call(&request)),
-                Err(text) => error_table(lua, text),
-            };
-            // Under a limit every value is made by a protected call of its own.
-            lua.set_memory_limit(if given.is_small() { 0 } else { MEMORY_BYTES_MAX })?;
-            let invoke = scope.create_function_mut(invoke);
-            let (keys, arguments) = (strings(lua, given.keys), strings(lua, given.arguments));
-            lua.set_memory_limit(MEMORY_BYTES_MAX)?;
-            let run = (function, invoke?, keys?, arguments?);
+            let run = memory::making(lua, given.bytes_max(), || {
+                let invoke = scope.create_function_mut(invoke)?;
+                Ok((function, invoke, strings(lua, given.keys)?, strings(lua, given.arguments)?))
+            })?;
             machine.budget.begin(lua, time)?;
             let outcome = machine.guard.call::<(bool, Value)>(run);
             lua.remove_hook();
@@ -127,8 +130,8 @@ impl Scripts {
             if !has_ended {
                 return Ok(Err(text_of(&value)));
             }
-            let mut reply = Writer::new(given.version, machine.budget.clone());
-            reply.reply(&value)?;
+            let mut reply = Writer::new(given.version, &machine.budget);
+            reply.reply(&value, fields)?;
             Ok(Ok(reply.into_bytes()))
         });
         self.tidy_up();
@@ -181,7 +184,8 @@ impl Scripts {
     }
 }
 
-const USUAL_REQUEST_BYTES: usize = 256;
+/// Room for the request of a call, and for its reply.
+const USUAL_BYTES: usize = 256;
 const LONG_WORDS: &str = "ERR the arguments of this call are too long together";
 const WRONG_WORDS: &str = "ERR Lua redis lib command arguments must be strings or integers";
 
@@ -197,53 +201,50 @@ impl Machine {
         let budget = Budget::default();
         let timed = budget.clone();
         let encode = move |lua: &Lua, value: Value| {
-            let mut json = Writer::new(Version::Resp2, timed.clone());
+            let mut json = Writer::new(Version::Resp2, &timed);
             json.json(&value)?;
             lua.create_string(json.into_bytes())
         };
         let timed = budget.clone();
-        let decode =
-            move |lua: &Lua, text: mlua::LuaString| json::decode(lua, &text.as_bytes(), &timed);
+        let decode = move |lua: &Lua, text: LuaString| json::decode(lua, &text.as_bytes(), &timed);
         cjson.set("encode", lua.create_function(encode)?)?;
         cjson.set("decode", lua.create_function(decode)?)?;
         cjson.set("null", Value::NULL)?;
         let host = lua.create_table()?;
         host.set("cjson", cjson)?;
-        let sha1hex = |_: &Lua, text: mlua::LuaString| Ok(digest_of(&text.as_bytes()).to_string());
+        let sha1hex = |_: &Lua, text: LuaString| Ok(digest_of(&text.as_bytes()).to_string());
         host.set("sha1hex", lua.create_function(sha1hex)?)?;
         let charged = budget.clone();
-        let charge =
-            move |_: &Lua, search: (mlua::LuaString, mlua::LuaString, bool, mlua::LuaString)| {
-                let (text, pattern, is_plain, replacement) = search;
-                let text_len = text.as_bytes().len();
-                charged.charge(&pattern.as_bytes(), is_plain, text_len, &replacement.as_bytes())
-            };
+        let charge = move |_: &Lua, search: (LuaString, LuaString, bool, LuaString)| {
+            let (text, pattern, is_plain, replacement) = search;
+            let text_len = text.as_bytes().len();
+            charged.charge(&pattern.as_bytes(), is_plain, text_len, &replacement.as_bytes())
+        };
         host.set("charge", lua.create_function(charge)?)?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=prelude");
         let (world, guard) = prelude.call(host)?;
-        let compiled = HashMap::new();
-        Ok(Machine { lua, world, guard, budget, compiled, compiled_bytes: 0 })
+        let (fields, compiled) = (Fields::new(&lua)?, AHashMap::new());
+        Ok(Machine { lua, world, guard, budget, fields, compiled, compiled_bytes: 0 })
     }
 }
 
 /// A table of strings.
-fn strings(lua: &Lua, texts: &[&[u8]]) -> mlua::Result<mlua::Table> {
-    let table = lua.create_table_with_capacity(texts.len(), 0)?;
-    for (place, text) in (1..).zip(texts) {
-        table.raw_seti(place, lua.create_string(text)?)?;
-    }
-    Ok(table)
+fn strings(lua: &Lua, texts: &[&[u8]]) -> mlua::Result<Table> {
+    lua.create_sequence_from(texts.iter().map(LuaString::wrap))
 }
 
-/// The request in RESP that the words of `redis.call` make, or the text of an error.
-fn request_of(words: &[Value]) -> Result<Vec<u8>, &'static str> {
-    let mut request = Vec::with_capacity(USUAL_REQUEST_BYTES);
-    encode::array(&mut request, words.len());
+/// Lets `request` be the one in RESP that the words of `redis.call` make.
+///
+/// # Errors
+/// The text of an error reply, if they make none.
+fn write_request(words: &MultiValue, request: &mut Vec<u8>) -> Result<(), &'static str> {
+    request.clear();
+    encode::array(request, words.len());
     for word in words {
         match word {
-            Value::String(text) => encode::bulk(&mut request, &text.as_bytes()),
-            Value::Integer(number) => encode::bulk(&mut request, number.to_string().as_bytes()),
-            Value::Number(number) => encode::bulk(&mut request, number.to_string().as_bytes()),
+            Value::String(text) => encode::bulk(request, &text.as_bytes()),
+            Value::Integer(number) => encode::bulk(request, number.to_string().as_bytes()),
+            Value::Number(number) => encode::bulk(request, number.to_string().as_bytes()),
             _ => return Err(WRONG_WORDS),
         }
         // Lua keeps a string once, however often it is named.
@@ -251,7 +252,7 @@ fn request_of(words: &[Value]) -> Result<Vec<u8>, &'static str> {
             return Err(LONG_WORDS);
         }
     }
-    if words.is_empty() { Err(WRONG_WORDS) } else { Ok(request) }
+    if words.is_empty() { Err(WRONG_WORDS) } else { Ok(()) }
 }
 
 /// What a script was ended with, as the text of an error reply.

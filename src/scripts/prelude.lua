@@ -79,7 +79,7 @@ function string.rep(text, times) return text == "" and "" or repeated(text, time
 -- Strings find their methods here, which every script could exchange for all others.
 getmetatable("").__metatable = false
 
--- Carries out a command for the script that runs.
+-- Carries out a command for the script that runs: returns its reply, and whether that is an error.
 local invoke
 
 local function nothing() end
@@ -89,10 +89,10 @@ local redis = {
   log = nothing, LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
   set_repl = nothing, REPL_ALL = 3, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_NONE = 0,
 }
-function redis.pcall(...) return invoke(...) end
+function redis.pcall(...) return (invoke(...)) end
 function redis.call(...)
-  local outcome = invoke(...)
-  if type(outcome) == "table" and outcome.err then error(outcome, 0) end
+  local outcome, is_error = invoke(...)
+  if is_error then error(outcome, 0) end
   return outcome
 end
 function redis.error_reply(text)
@@ -116,7 +116,9 @@ local function no_global(_, name)
   error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
 end
 
-local function no_new_global(_, name)
+local function no_new_global(world, name, value)
+  -- A script may have set these to nil.
+  if name == "KEYS" or name == "ARGV" then return rawset(world, name, value) end
   error("Script attempted to create global variable '" .. tostring(name) .. "'", 2)
 end
 
@@ -124,17 +126,14 @@ setmetatable(base, { __index = no_global })
 
 local world = setmetatable({}, { __index = base, __newindex = no_new_global, __metatable = false })
 
-local function provide(keys, arguments)
-  rawset(world, "KEYS", keys)
-  rawset(world, "ARGV", arguments)
-end
-
 local function run(script, invoke_for_it, keys, arguments)
   invoke = invoke_for_it
-  provide(keys, arguments)
+  world.KEYS = keys
+  world.ARGV = arguments
   local has_ended, value = pcall(script)
   -- They may be large.
-  provide(false, false)
+  world.KEYS = false
+  world.ARGV = false
   return has_ended, value
 end
 

@@ -8,10 +8,10 @@ fn unhurried() -> Scripts {
 
 /// Runs a script whose commands answer with the request's first argument, as it is in RESP.
 fn run(scripts: &mut Scripts, text: &str) -> Result<String, String> {
-    let call = |request: &[u8]| {
+    let call = |request: &[u8], reply: &mut Vec<u8>| {
         let mut parser = proto::resp::request::RequestParser::default();
         parser.parse(request, usize::MAX).expect("a request");
-        parser.arguments(request).get(1).unwrap_or(b"+OK\r\n").to_vec()
+        reply.extend_from_slice(parser.arguments(request).get(1).unwrap_or(b"+OK\r\n"));
     };
     let given = Given { keys: &[b"k1", b"k2"], arguments: &[b"a1"], version: Version::Resp2 };
     let text = text.as_bytes();
@@ -31,6 +31,9 @@ fn values_change_between_lua_and_resp_as_in_redis() {
         ("return {xpcall(function() return 2, 3 end, error)}", "*3 :1 :2 :3 "),
         ("return {xpcall(function() error('a', 0) end, string.upper)}", "*2 $-1 $1 A "),
         ("ARGV = {7} return ARGV", "*1 :7 "),
+        ("ARGV = nil ARGV = {8} return ARGV", "*1 :8 "),
+        ("return {0, {1, nil, 3, 4, 5, 6, 7, 8, 9, 10}, 2}", "*3 :0 *1 :1 :2 "),
+        ("return select('#', redis.pcall('x')) + select('#', redis.call('x'))", ":2 "),
         ("return 3.99", ":3 "),
         ("return -7", ":-7 "),
         ("return 'a\\0b'", "$3 a\0b "),
@@ -89,6 +92,9 @@ fn a_script_that_fails_says_why_in_one_line_with_a_code() {
         ("x = 1", "Script attempted to create global variable 'x'"),
         ("string.format = nil", "Attempt to modify a readonly table"),
         ("return ('x'):rep(1e9)", "memory"),
+        ("return redis.call('x', '')", "ERR the command has no reply"),
+        ("pcall(cjson.decode, '[') return #('x'):rep(1e3):rep(6e4)", "memory"),
+        ("return #redis.call('x', '*1000000\\r\\n' .. ('+\\r\\n'):rep(1e6))", "memory"),
         ("local t = {} t[1] = t return t", "ERR the script returns too much"),
         (
             "local t = {} for i = 1, 30 do t = {t, t} end return t",
@@ -208,7 +214,7 @@ fn arguments_count_as_memory_while_their_script_runs_and_no_longer() {
     let mut length_of = |bytes| {
         let (text, argument) = (b"return #ARGV[1]", vec![0; bytes]);
         let given = Given { keys: &[], arguments: &[&argument], version: Version::Resp2 };
-        let reply = scripts.run((digest_of(text), text), given, |_| Vec::new());
+        let reply = scripts.run((digest_of(text), text), given, |_, _| {});
         let machine = scripts.machine.as_ref().expect("the machine is kept");
         assert!(machine.lua.used_memory() < MEMORY_BYTES_KEPT);
         reply

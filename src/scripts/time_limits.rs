@@ -51,9 +51,10 @@ impl ProcessorDeadline {
         ProcessorDeadline { at: spent + span, earliest: now + span, reading: (now, spent) }
     }
 
-    /// The same, or up to a millisecond later, with one system call for many.
-    pub fn renewed(self, span: Duration) -> Self {
-        self.renewed_at(Instant::now(), span)
+    /// The same, or up to a millisecond later, by the reading of a `former` one: one system call
+    /// does for many.
+    pub fn following(former: Option<Self>, span: Duration) -> Self {
+        former.map_or_else(|| Self::after(span), |former| former.renewed_at(Instant::now(), span))
     }
 
     fn renewed_at(self, now: Instant, span: Duration) -> Self {

@@ -3,38 +3,67 @@
 //! A table may stand in itself, or a thousand times in others, so that what a script holds in a few
 //! bytes can be endless when it is written out. So there is a limit to how much may be written.
 
-use mlua::{Lua, Table, Value};
+use mlua::{Lua, LuaString, Table, Value};
 use proto::resp::reply::{Kind, Scanned, scan};
 use proto::resp::{Version, encode};
 
 use super::budget::Budget;
+use super::memory;
 
 /// How deep tables may stand in each other.
 const DEPTH_MAX: usize = 32;
 /// Bytes that may be written, counting some for each element.
 const BYTES_MAX: usize = 16 << 20;
 const ELEMENT_BYTES: usize = 16;
+/// Most replies are no longer.
+const USUAL_BYTES: usize = 64;
 /// After how many elements the clock is looked at.
 const ELEMENTS_PER_LOOK: usize = 256;
 
+/// The names of the fields by which a table stands for another reply than an array. Each table that
+/// is returned is asked for all of them, so they are made once.
+#[derive(Debug)]
+pub struct Fields {
+    error: LuaString,
+    ok: LuaString,
+    map: LuaString,
+    set: LuaString,
+    double: LuaString,
+    nothing: LuaString,
+}
+
+impl Fields {
+    /// Those for `lua`.
+    pub fn new(lua: &Lua) -> mlua::Result<Self> {
+        Ok(Fields {
+            error: lua.create_string("err")?,
+            ok: lua.create_string("ok")?,
+            map: lua.create_string("map")?,
+            set: lua.create_string("set")?,
+            double: lua.create_string("double")?,
+            nothing: lua.create_string("nothing")?,
+        })
+    }
+}
+
 /// What is written of a value, and how much more may be.
 #[derive(Debug)]
-pub struct Writer {
+pub struct Writer<'a> {
     out: Vec<u8>,
     elements: usize,
     version: Version,
-    budget: Budget,
+    budget: &'a Budget,
 }
 
 fn too_long() -> mlua::Error {
     mlua::Error::runtime("ERR the script returns too much, or a table that is within itself")
 }
 
-impl Writer {
+impl<'a> Writer<'a> {
     /// Writes nothing yet. `version` is that of the protocol, for replies. To write takes from the
     /// same time as to run.
-    pub fn new(version: Version, budget: Budget) -> Self {
-        Writer { out: Vec::new(), elements: 0, version, budget }
+    pub fn new(version: Version, budget: &'a Budget) -> Self {
+        Writer { out: Vec::with_capacity(USUAL_BYTES), elements: 0, version, budget }
     }
 
     /// What was written.
@@ -52,11 +81,11 @@ impl Writer {
     /// Writes what a script returned as Redis converts it: numbers lose their fraction, a table is
     /// an array up to its first nil, or what its `err`, `ok`, `map`, `set` or `double` says. Ours
     /// alone say `nothing` for an array that is not there.
-    pub fn reply(&mut self, value: &Value) -> mlua::Result<()> {
-        self.reply_at(value, 0)
+    pub fn reply(&mut self, value: &Value, fields: &Fields) -> mlua::Result<()> {
+        self.reply_at(value, fields, 0)
     }
 
-    fn reply_at(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
+    fn reply_at(&mut self, value: &Value, fields: &Fields, depth: usize) -> mlua::Result<()> {
         self.begin(depth)?;
         match value {
             Value::Integer(number) => encode::integer(&mut self.out, *number),
@@ -64,38 +93,56 @@ impl Writer {
             Value::String(text) => encode::bulk(&mut self.out, &text.as_bytes()),
             Value::Boolean(true) => encode::integer(&mut self.out, 1),
             Value::Table(table) => {
-                if let Value::String(text) = table.raw_get::<Value>("err")? {
+                if let Value::String(text) = table.raw_get::<Value>(&fields.error)? {
                     encode::error(&mut self.out, &text.as_bytes());
-                } else if let Value::String(text) = table.raw_get::<Value>("ok")? {
+                } else if let Value::String(text) = table.raw_get::<Value>(&fields.ok)? {
                     let text = text.to_string_lossy().replace(['\r', '\n'], " ");
                     encode::simple(&mut self.out, &text);
-                } else if let Value::Table(fields) = table.raw_get::<Value>("map")? {
-                    let count = fields.pairs::<Value, Value>().count();
+                } else if let Value::Table(map) = table.raw_get::<Value>(&fields.map)? {
+                    let count = map.pairs::<Value, Value>().count();
                     encode::map(&mut self.out, self.version, count);
-                    for pair in fields.pairs::<Value, Value>() {
+                    for pair in map.pairs::<Value, Value>() {
                         let (name, value) = pair?;
-                        self.reply_at(&name, depth + 1)?;
-                        self.reply_at(&value, depth + 1)?;
+                        self.reply_at(&name, fields, depth + 1)?;
+                        self.reply_at(&value, fields, depth + 1)?;
                     }
-                } else if let Value::Table(members) = table.raw_get::<Value>("set")? {
+                } else if let Value::Table(members) = table.raw_get::<Value>(&fields.set)? {
                     let count = members.pairs::<Value, Value>().count();
                     encode::set(&mut self.out, self.version, count);
                     for pair in members.pairs::<Value, Value>() {
-                        self.reply_at(&pair?.0, depth + 1)?;
+                        self.reply_at(&pair?.0, fields, depth + 1)?;
                     }
-                } else if let Some(number) = table.raw_get::<Option<f64>>("double")? {
+                } else if let Some(number) = table.raw_get::<Option<f64>>(&fields.double)? {
                     encode::double(&mut self.out, self.version, number);
-                } else if table.raw_get::<Value>("nothing")? == Value::Boolean(true) {
+                } else if table.raw_get::<Value>(&fields.nothing)? == Value::Boolean(true) {
                     encode::nil_array(&mut self.out, self.version);
                 } else {
-                    let length = length(table)?;
-                    encode::array(&mut self.out, length);
-                    for place in 1..=length {
-                        self.reply_at(&table.raw_get(place)?, depth + 1)?;
-                    }
+                    self.array(table, fields, depth)?;
                 }
             }
             _ => encode::nil(&mut self.out, self.version),
+        }
+        Ok(())
+    }
+
+    /// Writes the elements before the first nil. Where a table has gaps they may be fewer than its
+    /// length says.
+    fn array(&mut self, table: &Table, fields: &Fields, depth: usize) -> mlua::Result<()> {
+        let (start, length) = (self.out.len(), table.raw_len());
+        encode::array(&mut self.out, length);
+        let (head, mut count) = (start..self.out.len(), 0);
+        for element in table.sequence_values() {
+            self.reply_at(&element?, fields, depth + 1)?;
+            count += 1;
+        }
+        if count != length {
+            // That may move megabytes, at each depth.
+            if self.budget.is_over() {
+                return Err(too_long());
+            }
+            let mut right_head = Vec::new();
+            encode::array(&mut right_head, count);
+            self.out.splice(head, right_head);
         }
         Ok(())
     }
@@ -195,41 +242,40 @@ fn length(table: &Table) -> mlua::Result<usize> {
     Ok(length)
 }
 
-/// A table that says what went wrong, as `redis.pcall` returns it.
-pub fn error_table(lua: &Lua, text: &str) -> mlua::Result<Value> {
-    let table = lua.create_table()?;
-    table.set("err", text)?;
-    Ok(Value::Table(table))
+/// What a reply in RESP2 is to a script, and whether it is an error.
+pub fn to_lua(lua: &Lua, fields: &Fields, reply: &[u8]) -> mlua::Result<(Value, bool)> {
+    let kind = match scan(reply) {
+        Ok(Scanned::Reply { kind, .. }) if !matches!(kind, Kind::Map { .. }) => kind,
+        _ => return to_lua(lua, fields, b"-ERR the command has no reply in RESP2\r\n"),
+    };
+    let is_error = matches!(kind, Kind::Error { .. });
+    Ok((memory::decoding(lua, reply, || value_of(lua, fields, kind, reply))?, is_error))
 }
 
-/// What a reply in RESP2 is to a script.
-pub fn to_lua(lua: &Lua, reply: &[u8]) -> mlua::Result<Value> {
-    let Ok(Scanned::Reply { kind, .. }) = scan(reply) else {
-        return error_table(lua, "ERR the command has no reply");
-    };
-    let table = |name: &str, text: &[u8]| {
-        let table = lua.create_table()?;
-        table.set(name, lua.create_string(text)?)?;
+/// The value for the reply that `reply` begins with, which was found to be whole and of this kind.
+fn value_of(lua: &Lua, fields: &Fields, kind: Kind, reply: &[u8]) -> mlua::Result<Value> {
+    let table = |name: &LuaString, text: &[u8]| {
+        let table = lua.create_table_with_capacity(0, 1)?;
+        table.raw_set(name, lua.create_string(text)?)?;
         Ok(Value::Table(table))
     };
     match kind {
-        Kind::Simple { start, end } => table("ok", &reply[start..end]),
-        Kind::Error { start, end } => table("err", &reply[start..end]),
+        Kind::Simple { start, end } => table(&fields.ok, &reply[start..end]),
+        Kind::Error { start, end } => table(&fields.error, &reply[start..end]),
         Kind::Integer(number) => Ok(Value::Integer(number)),
         Kind::Bulk { start, end } | Kind::Number { start, end } => {
             Ok(Value::String(lua.create_string(&reply[start..end])?))
         }
-        Kind::Nil => Ok(Value::Boolean(false)),
+        Kind::Nil | Kind::Map { .. } => Ok(Value::Boolean(false)),
         Kind::Boolean(value) => Ok(Value::Boolean(value)),
         Kind::Array { length, start } | Kind::Push { length, start } => {
-            let (table, mut rest) = (lua.create_table()?, &reply[start..]);
-            for position in 1..=length {
-                let Ok(Scanned::Reply { consumed, .. }) = scan(rest) else { break };
-                table.raw_set(position, to_lua(lua, &rest[..consumed])?)?;
+            let (table, mut rest) = (lua.create_table_with_capacity(length, 0)?, &reply[start..]);
+            for place in 1..=length {
+                let Ok(Scanned::Reply { kind, consumed }) = scan(rest) else { break };
+                table.raw_seti(place, value_of(lua, fields, kind, rest)?)?;
                 rest = &rest[consumed..];
             }
             Ok(Value::Table(table))
         }
-        Kind::Map { .. } => error_table(lua, "ERR the command's reply is no reply of RESP2"),
     }
 }

@@ -37,6 +37,7 @@ use shards::transaction::{
 
 use super::images::{Images, REMEDIES, Remedy, Wish, has_replica};
 use super::stage::{Failure, Found, Mark, Stage, error_reply};
+use super::unpublished::Unpublished;
 use crate::commands::errors;
 use crate::commands::transactions::as_it_is;
 use crate::pubsub::bytes_of;
@@ -219,9 +220,7 @@ pub struct Rounds {
     finished: Vec<Finished>,
     /// Scripts that were taken in so far.
     added: u64,
-    /// The scripts that are not done, by their connection and number, and the messages of those
-    /// that are done and stand behind one.
-    unpublished: BTreeMap<(u32, u64), Option<Vec<Call>>>,
+    unpublished: Unpublished,
     /// What may be published now.
     published: Vec<Call>,
     waiting: usize,
@@ -242,7 +241,7 @@ impl Rounds {
         self.waiting += 1;
         self.waiting_bytes += job.request.len();
         self.added += 1;
-        self.unpublished.insert((job.origin.0, job.number), None);
+        self.unpublished.begin(job.origin.0, job.number);
         let line = self.lines.entry(shard).or_default();
         line.waiting.push_back(job);
         if matches!(line.phase, Phase::Idle) && line.waiting.len() == 1 {
@@ -262,6 +261,9 @@ impl Rounds {
 
     /// Takes out what waits and was not begun.
     pub fn take_waiting(&mut self) -> Vec<Job> {
+        if self.lines.is_empty() {
+            return Vec::new();
+        }
         self.due.clear();
         self.unpublished.clear();
         (self.waiting, self.waiting_bytes) = (0, 0);
@@ -405,13 +407,9 @@ impl Rounds {
         self.waiting -= 1;
         self.waiting_bytes = self.waiting_bytes - job.request.len() + bytes(&calls);
         self.finished.push(Finished { origin: job.origin, reply });
-        self.unpublished.insert((job.origin.0, job.number), Some(calls));
-        let of_connection = (job.origin.0, 0)..=(job.origin.0, u64::MAX);
-        while let Some((&first, Some(_))) = self.unpublished.range(of_connection.clone()).next() {
-            let calls = self.unpublished.remove(&first).flatten().unwrap_or_default();
-            self.waiting_bytes -= bytes(&calls);
-            self.published.extend(calls);
-        }
+        let before = self.published.len();
+        self.unpublished.end(job.origin.0, job.number, calls, &mut self.published);
+        self.waiting_bytes -= bytes(&self.published[before..]);
     }
 }
 

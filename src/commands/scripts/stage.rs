@@ -79,6 +79,10 @@ pub struct Stage<'f> {
     found: &'f [Found],
     store: Store,
     aside: Aside,
+    /// For a first look at what scripts call.
+    parser: RequestParser,
+    /// That of the last transaction.
+    deadline: Option<ProcessorDeadline>,
     /// The commands that write, encoded.
     pub effects: Vec<u8>,
     /// What they came to.
@@ -104,6 +108,8 @@ impl<'f> Stage<'f> {
             found,
             store: copy(found, spare, context),
             aside: Aside::new(Resp::Resp2),
+            parser: RequestParser::default(),
+            deadline: None,
             effects: Vec::new(),
             outcomes: Vec::new(),
             searches: Some(Searches::default()),
@@ -434,7 +440,8 @@ impl<'f> Stage<'f> {
         inner: &mut Aside,
         context: &mut SessionContext<'_>,
     ) -> Result<Vec<u8>, Failure> {
-        let mut deadline = ProcessorDeadline::after(scripts.time_limits.script);
+        let mut deadline = ProcessorDeadline::following(self.deadline, scripts.time_limits.script);
+        self.deadline = Some(deadline);
         let (mut replies, mut rest) = (Vec::new(), &job.request[..]);
         encode::array(&mut replies, count);
         let mut parser = RequestParser::default();
@@ -449,11 +456,9 @@ impl<'f> Stage<'f> {
             if replies.len() > FOUND_BYTES_MAX {
                 return Err(Failure::Error(errors::READS_TOO_MUCH.to_owned()));
             }
-            let reply = self.call(request, context);
-            if reply == error_reply(errors::STREAM_ON_COPY) {
+            if self.call(request, context, &mut replies) == Some(errors::STREAM_ON_COPY) {
                 return Err(Failure::Error(errors::STREAM_IN_TRANSACTION.to_owned()));
             }
-            replies.extend(reply);
             // What is a script by itself was not carried out, and waits.
             for script in context.scripts.take_waiting() {
                 std::mem::swap(&mut self.aside, inner);
@@ -500,18 +505,17 @@ impl<'f> Stage<'f> {
         let (keys, arguments) = words.map_err(|text| Failure::Error(text.to_owned()))?;
         let given = Given { keys: &keys, arguments: &arguments, version: job.version };
         let mut is_too_large = false;
-        let reply = scripts.run((*digest, text), given, |request| {
+        let reply = scripts.run((*digest, text), given, |request, reply| {
             is_too_large |= self.is_full(request);
             let refusal = match is_too_large {
                 true => Some(errors::TRANSACTION_TOO_LARGE),
-                false => refusal(request, &keys, *may_write),
+                false => refusal(&mut self.parser, request, &keys, *may_write),
             };
             match refusal {
-                Some(text) => error_reply(text),
+                Some(text) => encode::error(reply, text.as_bytes()),
                 None => {
-                    let mut reply = self.call(request, context);
-                    self.play_called(context, &mut reply);
-                    reply
+                    self.call(request, context, reply);
+                    self.play_called(context, reply);
                 }
             }
         });
@@ -545,14 +549,21 @@ impl<'f> Stage<'f> {
         }
     }
 
-    /// Carries a command out on the copy, and returns its reply.
-    fn call(&mut self, request: &[u8], context: &mut SessionContext<'_>) -> Vec<u8> {
+    /// Carries a command out on the copy, and appends its reply. If that is an error for its
+    /// running on a copy, the text is returned.
+    fn call(
+        &mut self,
+        request: &[u8],
+        context: &mut SessionContext<'_>,
+        out: &mut Vec<u8>,
+    ) -> Option<&'static str> {
         let Stage { store, aside, effects, outcomes, searches, has_dates, .. } = self;
         aside.run(request, context);
         if aside.has_errand() {
             // It would keep the replies of all that comes behind it.
             *aside = Aside::new(Resp::Resp2);
-            return error_reply(errors::TRANSACTION_TOO_LARGE);
+            encode::error(out, errors::TRANSACTION_TOO_LARGE.as_bytes());
+            return Some(errors::TRANSACTION_TOO_LARGE);
         }
         let (mut refusal, mut read_bytes) = (None, 0);
         aside.carry_out(context.buffers, |token, command, replies| {
@@ -598,10 +609,14 @@ impl<'f> Stage<'f> {
             // Nothing is published before the script is done, so nobody has got it yet.
             aside.answer(&Reply::bare(token, Status::Ok), Some(b":0\r\n"), context.buffers);
         }
-        let mut reply = Vec::new();
-        aside.take_replies(context.buffers, &mut reply);
-        self.has_missed |= refusal == Some(errors::NO_IMAGE);
-        refusal.map_or(reply, error_reply)
+        let start = out.len();
+        aside.take_replies(context.buffers, out);
+        if let Some(text) = refusal {
+            self.has_missed |= text == errors::NO_IMAGE;
+            out.truncate(start);
+            encode::error(out, text.as_bytes());
+        }
+        refusal
     }
 }
 
@@ -785,9 +800,15 @@ fn copy(found: &[Found], spare: Option<Store>, context: &SessionContext<'_>) -> 
 }
 
 /// Why a command cannot run in a script with these keys.
-fn refusal(request: &[u8], keys: &[&[u8]], may_write: bool) -> Option<&'static str> {
-    let mut parser = RequestParser::default();
+fn refusal(
+    parser: &mut RequestParser,
+    request: &[u8],
+    keys: &[&[u8]],
+    may_write: bool,
+) -> Option<&'static str> {
     let Ok(Parsed::Request { .. }) = parser.parse(request, usize::MAX) else {
+        // It would go on with this request.
+        *parser = RequestParser::default();
         return Some(errors::SYNTAX);
     };
     let arguments = parser.arguments(request);
