@@ -56,8 +56,8 @@ const REMOVAL_INTERVAL: Nanos = Nanos(4_000_000);
 const READ_BYTES_PER_TURN: usize = 128 << 20;
 /// and to writes, which have run by then. A link takes a little more before it is given up.
 const VALUE_BYTES_PER_TURN: usize = 192 << 20;
-/// Bytes that transactions which only read look at in a turn before the next ones are refused. They
-/// are no entries, so they cannot be left for another turn.
+/// Bytes that transactions which only read look at in a turn before the next ones are refused. Not
+/// all can be left for another turn: stale ones, for instance, and those that an entry bars.
 const LOOKED_AT_BYTES_PER_TURN: u64 = 128 << 20;
 /// Shorter values are not counted: they take little more than the request for them.
 const COUNTED_BYTES_MIN: usize = 128;

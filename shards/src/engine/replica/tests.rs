@@ -158,6 +158,30 @@ fn a_follower_answers_reads_of_many_elements_in_several_turns_and_in_their_order
     assert_eq!(answered, (0..600).map(|sequence| (sequence, 5_000)).collect::<Vec<_>>());
 }
 
+#[test]
+fn a_follower_leaves_reads_to_the_next_turn_once_it_has_looked_at_much() {
+    use crate::strings::{PartQuestion, Sought};
+    let (mut replica, mut journal, mut read) = (member(), journal_in_memory(), Vec::new());
+    let operation = Operation::Overwrite { offset: 32 << 10, value: b"x" };
+    let write = Command { key: b"key", operation };
+    replica.store.apply(Version(1), &write, crate::store::Answer::Unwanted);
+    let question = PartQuestion { sought: Sought::Count, range: [0, -1], is_in_bits: false };
+    let operation = Operation::Examine { question: &question.encode(), peek: true };
+    Command { key: b"key", operation }.encode(&mut read);
+    let (origin, deadline) = (Origin::Local(Token::default()), Nanos(9));
+    let parcel = Parcel { origin, ordered: false, is_read: true, command: &read, deadline };
+    (0..2_000).for_each(|_| assert_eq!(replica.submit_as_follower(&parcel), Ok(())));
+    let asked = replica.follower_reads.ask().expect("a question");
+    let point = ReadPoint { index: replica.applied.0, term: Term(1), running: Millis(0) };
+    replica.follower_reads.confirm(asked, point);
+    for expected in [(true, 1_024), (false, 976)] {
+        with_courier(|courier| {
+            let has_more = replica.end_turn(now(), &mut journal, courier);
+            assert_eq!((has_more, courier.replies.headers.len()), expected);
+        });
+    }
+}
+
 /// Only a tick ends the rest, and as a leader it would heed no claim until then.
 #[test]
 fn a_follower_that_rests_from_claims_is_not_calm() {

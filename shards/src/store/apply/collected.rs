@@ -173,8 +173,8 @@ impl Store {
         }
     }
 
-    /// Bytes that commands have gone through or put together since this replica started, besides
-    /// those that they brought along or answered with. It tells work, and is no part of the state.
+    /// Bytes that commands have gone through or put together since this replica started. It tells
+    /// work, differs between replicas, and is no part of the state.
     pub(crate) fn handled_bytes(&self) -> u64 {
         self.handled_bytes
     }
