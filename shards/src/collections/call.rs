@@ -250,7 +250,7 @@ impl<'a> Call<'a> {
 
     /// How many fields or members an encoded call changes, as far as it tells. Elements of lists
     /// and streams do not count, as they are in one place together.
-    pub(crate) fn scattered_elements(encoded: &[u8]) -> usize {
+    pub fn scattered_elements(encoded: &[u8]) -> usize {
         /// Most ranges that are removed have next to nothing, and some have thousands.
         const RANGE_MEMBERS: usize = 96;
         let Some(call) = Call::decode(encoded) else { return 0 };

@@ -136,12 +136,8 @@ impl<'a> Packed<'a> {
 
     /// The first record with this name.
     pub fn find(self, kind: Kind, name: &[u8]) -> Option<Record<'a>> {
-        let start = match kind {
-            Kind::Hash | Kind::Stream => start_of::<0, true>(self.body, name),
-            Kind::SortedSet => start_of::<SCORE_BYTES, false>(self.body, name),
-            Kind::List | Kind::Set => start_of::<0, false>(self.body, name),
-        };
-        Records { kind, body: self.body, at: start? }.next()
+        let wanted = fingerprint(name);
+        self.records(kind).next_called(|other| fingerprint(other) == wanted && other == name)
     }
 
     /// Puts a collection of `count` records together: this one, but what `put` adds stands in the
@@ -161,19 +157,18 @@ impl<'a> Packed<'a> {
     }
 }
 
-/// Where the first record with a name begins, if names have so many bytes in front of them.
+/// Where the first record with a wanted name begins, if names have so many bytes in front of them.
 ///
 /// The hot path of collections, per record that is passed by. What must not be added: a call, or a
 /// branch that goes either way for names that differ.
 fn start_of<const FRONT_BYTES: usize, const HAS_VALUES: bool>(
     body: &[u8],
-    name: &[u8],
+    is_wanted: impl Fn(&[u8]) -> bool,
 ) -> Option<usize> {
-    let (mut elements, wanted) = (Elements(body), fingerprint(name));
+    let mut elements = Elements(body);
     loop {
         let left = elements.0.len();
-        let other = elements.next()??.get(FRONT_BYTES..)?;
-        if fingerprint(other) == wanted && other == name {
+        if is_wanted(elements.next()??.get(FRONT_BYTES..)?) {
             return Some(body.len() - left);
         }
         if HAS_VALUES {
@@ -221,6 +216,20 @@ pub(super) struct Records<'a> {
     pub at: usize,
 }
 
+impl<'a> Records<'a> {
+    /// The next one whose name is wanted. The others are not taken apart.
+    #[inline]
+    fn next_called(&mut self, is_wanted: impl Fn(&[u8]) -> bool) -> Option<Record<'a>> {
+        let rest = self.body.get(self.at..)?;
+        self.at += match self.kind {
+            Kind::Hash | Kind::Stream => start_of::<0, true>(rest, is_wanted),
+            Kind::SortedSet => start_of::<SCORE_BYTES, false>(rest, is_wanted),
+            Kind::List | Kind::Set => start_of::<0, false>(rest, is_wanted),
+        }?;
+        self.next()
+    }
+}
+
 impl<'a> Iterator for Records<'a> {
     type Item = Record<'a>;
 
@@ -257,7 +266,12 @@ impl<'n, 'a> Places<'n, 'a> {
         }
         places.0.sort_unstable_by_key(|(key, _)| *key);
         places.0.dedup_by_key(|(key, _)| *key);
-        for record in packed.records(kind) {
+        // A search among the names would take branches that go either way, for each record.
+        let mut marks = [false; 1 << u8::BITS];
+        let mark = |print: u64| (print.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as usize;
+        places.0.iter().for_each(|((print, _), _)| marks[mark(*print)] = true);
+        let mut records = packed.records(kind);
+        while let Some(record) = records.next_called(|name| marks[mark(fingerprint(name))]) {
             if let Some((number, _)) = places.look_up(record.name) {
                 places.0[number].1 = Some(record);
             }
@@ -268,6 +282,11 @@ impl<'n, 'a> Places<'n, 'a> {
     /// Different names.
     pub fn len(&self) -> usize {
         self.0.len()
+    }
+
+    /// Each of them with its record, by their numbers.
+    pub fn iter(&self) -> impl Iterator<Item = (&'n [u8], Option<Record<'a>>)> {
+        self.0.iter().map(|&((_, name), found)| (name, found))
     }
 
     /// Which of the names it is, if any, and its record.

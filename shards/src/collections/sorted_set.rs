@@ -2,12 +2,13 @@
 //! names.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::call::{Action, Call};
 use super::keyed::without;
-use super::packed::{Composer, Packed, Record, SCORE_BYTES, push_element, push_scored};
+use super::packed::{
+    Composer, Elements, Packed, Places, Record, SCORE_BYTES, push_element, push_scored,
+};
 use super::{Becomes, Changed, Kind, list};
 use crate::reply::Status;
 
@@ -94,9 +95,27 @@ pub(super) fn compare(one: f64, other: f64) -> Ordering {
     (one + 0.0).total_cmp(&(other + 0.0))
 }
 
+/// A score and a name.
+pub(super) type Member<'a> = (f64, &'a [u8]);
+
+/// The order of members.
+pub(super) fn order_members(one: &Member<'_>, other: &Member<'_>) -> Ordering {
+    compare(one.0, other.0).then_with(|| one.1.cmp(other.1))
+}
+
+/// Whether one comes before the other. Most are decided by the processor's own order of numbers.
+#[inline]
+fn is_before(one: Member<'_>, other: Member<'_>) -> bool {
+    match one.0.partial_cmp(&other.0) {
+        Some(Ordering::Less) => true,
+        Some(Ordering::Greater) => false,
+        _ => order_members(&one, &other).is_lt(),
+    }
+}
+
 /// Where a member stands, seen from one with this score and name.
 pub(super) fn order(record: &Record<'_>, score: f64, name: &[u8]) -> Ordering {
-    compare(score_of(record), score).then_with(|| record.name.cmp(name))
+    order_members(&(score_of(record), record.name), &(score, name))
 }
 
 /// The two ends of a range, if a call has them.
@@ -139,43 +158,95 @@ pub(super) fn put(
     if let (Some((score, name)), None) = (given.next(), given.next()) {
         return put_one(call, old, (score, name), new, answer);
     }
-    let mut members: Vec<_> =
-        old.records(call.kind).map(|record| (score_of(&record), record.name)).collect();
     let given = call.elements.flatten().map(score_and_name);
-    let mut places: BTreeMap<_, _> = given.clone().map(|(_, name)| (name, None)).collect();
-    for (place, (_, name)) in members.iter().enumerate() {
-        if let Some(found) = places.get_mut(name) {
-            *found = Some(place);
-        }
-    }
+    let places = Places::new(call.kind, old, given.clone().map(|(_, name)| name));
+    let mut scores: Vec<_> = places.iter().map(|(_, found)| found.as_ref().map(score_of)).collect();
     let (mut added, mut changed) = (0, 0);
     for (score, name) in given {
-        let place = places.get(name).copied().flatten();
-        let current = place.map(|place: usize| members[place].0);
-        let Some(score) = new_score(call, current, score)? else { continue };
-        match place {
-            Some(place) => {
-                changed += i64::from(compare(score, members[place].0) != Ordering::Equal);
-                members[place].0 = score;
-            }
-            None => {
-                places.insert(name, Some(members.len()));
-                members.push((score, name));
-                added += 1;
-            }
+        let Some((number, _)) = places.look_up(name) else { continue };
+        let Some(score) = new_score(call, scores[number], score)? else { continue };
+        match scores[number].replace(score) {
+            Some(former) => changed += i64::from(compare(score, former).is_ne()),
+            None => added += 1,
         }
     }
     let number = if call.has(Action::COUNT_CHANGED) { added + changed } else { added };
     if added + changed == 0 {
         return Ok(Changed::nothing(number));
     }
-    members.sort_by(|one, other| compare(one.0, other.0).then_with(|| one.1.cmp(other.1)));
-    let mut composer = Composer::new(new);
-    for (score, name) in &members {
-        composer.push_scored(*score, name);
-    }
-    composer.finish(members.len() as u32);
+    let gone = places.iter().filter_map(|(_, found)| Some(found?.start));
+    let members = places.iter().zip(scores).filter_map(|((name, _), score)| Some((score?, name)));
+    merge(old, gone.collect(), members.collect(), new);
     Ok(Changed { number, becomes: Becomes::New })
+}
+
+/// Puts together, in their order, `members` and those of `old` but for the ones that begin at
+/// `gone`. The old ones need not be in order: in a segment by name they are not always.
+fn merge<'a>(
+    old: Packed<'a>,
+    mut gone: Vec<usize>,
+    mut members: Vec<Member<'a>>,
+    new: &mut Vec<u8>,
+) {
+    gone.sort_unstable();
+    members.sort_by(order_members);
+    if merge_sorted(old, &gone, &members, new).is_none() {
+        let kept =
+            old.records(Kind::SortedSet).filter(|old| gone.binary_search(&old.start).is_err());
+        members.extend(kept.map(|record| (score_of(&record), record.name)));
+        members.sort_by(order_members);
+        merge_sorted(Packed::of(&[]), &[], &members, new);
+    }
+}
+
+/// The same where all three are sorted, so that what lies between two changes is copied in one
+/// piece. `None` if `old` turns out not to be.
+fn merge_sorted(
+    old: Packed<'_>,
+    mut gone: &[usize],
+    mut members: &[Member<'_>],
+    new: &mut Vec<u8>,
+) -> Option<()> {
+    let (mut composer, mut count) = (Composer::new(new), members.len() as u32);
+    let (mut elements, mut last) = (Elements::of(old.body), (f64::NEG_INFINITY, &[][..]));
+    let (mut copied, mut start) = (0, 0);
+    while let Some(Some(element)) = elements.next() {
+        let (member, end) = (score_and_name(element), old.body.len() - elements.bytes().len());
+        if is_before(member, std::mem::replace(&mut last, member)) {
+            return None;
+        }
+        while let [next, others @ ..] = members
+            && is_before(*next, member)
+        {
+            composer.copy(&old.body[copied..start]);
+            composer.push_scored(next.0, next.1);
+            (copied, members) = (start, others);
+        }
+        match gone {
+            [next, others @ ..] if *next == start => {
+                composer.copy(&old.body[copied..start]);
+                (copied, gone) = (end, others);
+            }
+            _ => count += 1,
+        }
+        start = end;
+    }
+    composer.copy(&old.body[copied..start]);
+    members.iter().for_each(|(score, name)| composer.push_scored(*score, name));
+    composer.finish(count);
+    Some(())
+}
+
+/// Where the first member begins that does not come before this one.
+pub(super) fn place_for(packed: Packed<'_>, member: Member<'_>) -> usize {
+    let mut elements = Elements::of(packed.body);
+    loop {
+        let start = packed.body.len() - elements.bytes().len();
+        if !elements.next().flatten().is_some_and(|other| is_before(score_and_name(other), member))
+        {
+            return start;
+        }
+    }
 }
 
 /// The same for one member, which is by far the commonest case.
@@ -196,10 +267,7 @@ fn put_one(
     let Some(score) = score.filter(|score| !is_same(*score)) else {
         return Ok(Changed::nothing(0));
     };
-    // Most are decided by the processor's own order of numbers.
-    let comes_before =
-        |record: &Record<'_>| score_of(record) < score || order(record, score, name).is_lt();
-    let at = old.records(Kind::SortedSet).take_while(comes_before).fold(0, |_, record| record.end);
+    let at = place_for(old, (score, name));
     // What it had before lies on either side of its new place.
     let gone = found.map_or(at..at, |found| found.range());
     let mut composer = Composer::new(new);

@@ -33,7 +33,9 @@ use super::call::{Action, Call};
 use super::packed::{
     Composer, Elements, Packed, Record, Records, push_absent, push_element, push_scored,
 };
-use super::sorted_set::{Bound, bounds, compare, new_score, order, score_and_name, score_of};
+use super::sorted_set::{
+    Bound, bounds, compare, new_score, order, order_members, score_and_name, score_of,
+};
 use super::{ANSWER_BYTES_MAX, Becomes, Changed, Kind, check_length, chosen, list};
 use crate::random::SplitMix;
 use crate::reply::Status;
@@ -543,8 +545,14 @@ impl Segmented {
             new.iter().map(|(score, name)| (*name, scored(*score, name))).collect();
         self.edit_in_order(Action::Put, new);
         let members = members.iter().map(|(name, member)| (*name, &member[..]));
-        self.names.edit_by_name(&Call::new(Kind::SortedSet, Action::Put), members)?;
-        Ok(())
+        match scores.values().all(|(former, _)| former.is_none()) {
+            true => self.names.deal_by_name(members, |names, place, members| {
+                names.add_members(place, members);
+                Ok(0)
+            }),
+            false => self.names.edit_by_name(&Call::new(Kind::SortedSet, Action::Put), members),
+        }
+        .map(drop)
     }
 
     /// Lets an empty sorted set have these members, which stand by their names. It comes to the
@@ -559,27 +567,27 @@ impl Segmented {
         self.names.fill(Packed::of(&packed));
     }
 
-    /// Adds or removes members, but not by name. A segment is written once for all that belongs
-    /// there.
+    /// Adds members that are not there or removes some, but not by name. A segment is written once
+    /// for all that belongs there.
     fn edit_in_order(&mut self, action: Action, mut members: Vec<(f64, &[u8])>) {
-        members.sort_by(|one, other| compare(one.0, other.0).then_with(|| one.1.cmp(other.1)));
+        members.sort_by(order_members);
         let (mut left, mut elements) = (&members[..], Vec::new());
         while let Some((score, name)) = left.first() {
             let place = self.place_of_member(*score, name);
             let next = place.and_then(|place| self.records.next(place));
             let behind = next.and_then(|next| self.records.packed(next).records(self.kind).next());
             let count = behind.map_or(left.len(), |behind| {
-                left.partition_point(|(score, name)| order(&behind, *score, name).is_gt())
+                left.iter().take_while(|(score, name)| order(&behind, *score, name).is_gt()).count()
             });
             let (here, others) = left.split_at(count.max(1));
             left = others;
             elements.clear();
-            for (score, name) in here {
-                match action {
-                    Action::Put => push_scored(&mut elements, *score, name),
-                    _ => push_element(&mut elements, name),
-                }
+            if action == Action::Put {
+                here.iter().for_each(|(score, name)| push_scored(&mut elements, *score, name));
+                self.records.add_members(place, &elements);
+                continue;
             }
+            here.iter().for_each(|(_, name)| push_element(&mut elements, name));
             let elements = Elements::of(&elements);
             let call = Call { elements, ..Call::new(Kind::SortedSet, action) };
             let edited = self.records.edit(place, &call, &mut Vec::new());
@@ -591,15 +599,20 @@ impl Segmented {
         let member = scored(score, name);
         let elements = Elements::of(&member);
         let call = Call { elements, ..Call::new(Kind::SortedSet, Action::Put) };
-        let mut place = self.place_of_member(score, name);
+        let (place, by_name) = (self.place_of_member(score, name), self.names.place_of_name(name));
+        let Some(current) = current else {
+            self.records.add_members(place, &member);
+            self.names.add_members(by_name, &member);
+            return Ok(());
+        };
         // Within a segment it can move at once.
-        if let Some(current) = current.filter(|s| self.place_of_member(*s, name) != place) {
+        if self.place_of_member(current, name) == place {
+            self.records.edit(place, &call, &mut Vec::new())?;
+        } else {
             self.take_out(current, name);
-            place = self.place_of_member(score, name);
+            self.records.add_members(self.place_of_member(score, name), &member);
         }
-        self.records.edit(place, &call, &mut Vec::new())?;
-        let place = self.names.place_of_name(name);
-        self.names.edit(place, &call, &mut Vec::new())?;
+        self.names.edit(by_name, &call, &mut Vec::new())?;
         Ok(())
     }
 

@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::super::call::{Action, Call};
 use super::super::packed::{COUNT_BYTES, Elements, Packed, Record, push_element};
-use super::super::{Becomes, Changed, Kind, carry_out, list};
+use super::super::{Becomes, Changed, Kind, carry_out, list, sorted_set};
 use super::Segment;
 use crate::reply::Status;
 use crate::store::prefetch_bytes;
@@ -454,7 +454,10 @@ impl Sequence {
         while let Some((place, first)) = found {
             let packed = self.packed(place);
             let here = left.min(packed.count as usize - first);
-            let span = list::span(self.kind, packed, first..first + here);
+            let span = match here == packed.count as usize {
+                true => 0..packed.body.len(),
+                false => list::span(self.kind, packed, first..first + here),
+            };
             if !visit(&packed.body[span]) {
                 return false;
             }
@@ -587,6 +590,23 @@ impl Sequence {
         Ok(changed)
     }
 
+    /// Puts packed members that a sorted set does not have into a segment. It comes to the same as
+    /// an [edit](Self::edit), which would first look for a single one, and copy the others twice.
+    pub fn add_members(&mut self, place: Option<Place>, members: &[u8]) {
+        let mut elements = Elements::of(members);
+        if let (Some(place), Some(Some(one)), None) = (place, elements.next(), elements.next())
+            && self.get(place).packed().len() + members.len() <= SEGMENT_BYTES_MAX
+        {
+            let packed = Packed::of(self.fetch(place));
+            let at = sorted_set::place_for(packed, sorted_set::score_and_name(one));
+            self.rewrite(place, at..at, members, packed.count as usize + 1);
+            return self.join(place);
+        }
+        let call = Call { elements: Elements::of(members), ..Call::new(self.kind, Action::Put) };
+        let edited = self.edit(place, &call, &mut Vec::new());
+        debug_assert!(edited.is_ok(), "nothing forbids this");
+    }
+
     /// Carries out a call by name that has these records, or names, for its elements, each with its
     /// name in front. A segment is written once for all that belongs there. Returns the sum of the
     /// numbers.
@@ -594,6 +614,18 @@ impl Sequence {
         &mut self,
         call: &Call<'_>,
         records: impl Iterator<Item = (&'e [u8], &'e [u8])>,
+    ) -> Result<i64, Status> {
+        self.deal_by_name(records, |sequence, place, elements| {
+            let call = Call { elements: Elements::of(elements), ..*call };
+            Ok(sequence.edit(place, &call, &mut Vec::new())?.number)
+        })
+    }
+
+    /// The same, where it is `edit` that changes each segment by the records that belong there.
+    pub fn deal_by_name<'e>(
+        &mut self,
+        records: impl Iterator<Item = (&'e [u8], &'e [u8])>,
+        mut edit: impl FnMut(&mut Self, Option<Place>, &[u8]) -> Result<i64, Status>,
     ) -> Result<i64, Status> {
         let mut records: Vec<_> = records.map(|(name, record)| (self.hash(name), record)).collect();
         // What comes twice stays in its order.
@@ -603,12 +635,12 @@ impl Sequence {
             let place = self.place_of_hash(*hash);
             let next = place.and_then(|place| self.next(place));
             let end = next.map_or(u64::MAX, |next| self.get(next).key);
-            let (here, others) = left.split_at(left.partition_point(|(hash, _)| *hash < end));
+            let (here, others) =
+                left.split_at(left.iter().take_while(|(hash, _)| *hash < end).count());
             left = others;
             elements.clear();
             here.iter().for_each(|(_, record)| elements.extend_from_slice(record));
-            let call = Call { elements: Elements::of(&elements), ..*call };
-            number += self.edit(place, &call, &mut Vec::new())?.number;
+            number += edit(self, place, &elements)?;
         }
         Ok(number)
     }
