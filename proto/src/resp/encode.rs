@@ -5,6 +5,8 @@
 //! on. Aggregates are written as a header with the number of elements; the elements follow as
 //! calls of their own, and the caller sees to it that the number holds.
 
+use std::borrow::Cow;
+
 use super::Version;
 
 /// A simple string. `text` must hold no line end.
@@ -115,14 +117,14 @@ pub fn boolean(out: &mut Vec<u8>, version: Version, value: bool) {
 
 /// A floating-point number; RESP2 clients get its text as a bulk string.
 pub fn double(out: &mut Vec<u8>, version: Version, number: f64) {
-    let text = if number.is_nan() {
-        "nan".to_owned()
-    } else if number.is_infinite() {
-        if number > 0.0 { "inf".to_owned() } else { "-inf".to_owned() }
-    } else if number != 0.0 && !(1e-5..1e17).contains(&number.abs()) {
-        format!("{number:e}")
-    } else {
-        number.to_string()
+    // One reply may have a hundred thousand scores, and the standard library is slow with them.
+    let mut buffer = zmij::Buffer::new();
+    let text = match number == 0.0 || (1e-5..1e16).contains(&number.abs()) {
+        true => {
+            let text = buffer.format_finite(number);
+            Cow::Borrowed(text.strip_suffix(".0").unwrap_or(text))
+        }
+        false => Cow::Owned(rare_double(number)),
     };
     match version {
         Version::Resp2 => bulk(out, text.as_bytes()),
@@ -131,6 +133,15 @@ pub fn double(out: &mut Vec<u8>, version: Version, number: f64) {
             out.extend_from_slice(text.as_bytes());
             out.extend_from_slice(b"\r\n");
         }
+    }
+}
+
+/// The text of a number that is very large, next to zero, or none.
+fn rare_double(number: f64) -> String {
+    match number.abs() {
+        _ if number.is_nan() => "nan".to_owned(),
+        1.0..1e17 => number.to_string(),
+        _ => format!("{number:e}"),
     }
 }
 
@@ -245,5 +256,30 @@ mod tests {
     #[test]
     fn an_error_stays_one_line() {
         assert_eq!(written(|out| error(out, b"ERR a\r\nb")), "-ERR a  b\r\n");
+    }
+
+    fn text_of(number: f64) -> String {
+        let mut out = Vec::new();
+        double(&mut out, Version::Resp3, number);
+        String::from_utf8_lossy(&out[1..out.len() - 2]).into_owned()
+    }
+
+    #[test]
+    fn only_very_large_and_very_small_doubles_have_exponents() {
+        let texts =
+            "0 -0 100 -1.5 0.00001 9e-6 9999999999999998 10000000000000000 1e17 inf -inf nan";
+        for text in texts.split(' ') {
+            assert_eq!(text_of(text.parse().expect("a number")), text);
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn a_double_is_as_short_as_can_be_read_back(digits in 1.0..10.0, exponent in -4..17) {
+            let number: f64 = digits * 10_f64.powi(exponent);
+            proptest::prop_assert_eq!(text_of(number).parse(), Ok(number));
+            proptest::prop_assert_eq!(text_of(number).len(), number.to_string().len());
+            proptest::prop_assert_eq!(text_of(number.ceil()), number.ceil().to_string());
+        }
     }
 }
