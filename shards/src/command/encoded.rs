@@ -206,6 +206,7 @@ fn labor_of(bytes: &[u8]) -> usize {
         CHANGE | ASK if Call::passes_by_all(call) => SEARCH_LABOR,
         ASK if Call::reads_many(call) => ELEMENTS_LABOR,
         CHANGE => Call::scattered_elements(call),
+        ALTER if Alteration::is_sketch(call) => 0,
         // The key may be gone by the time that it is applied.
         OVERWRITE | SET_BIT | ALTER => Command::decode(bytes)
             .map_or(0, |(command, _)| command.operation.reach_bytes() / BYTES_PER_LABOR),

@@ -150,6 +150,11 @@ impl<'a> Alteration<'a> {
         }
     }
 
+    /// Whether an encoded one is that of a sketch.
+    pub(crate) fn is_sketch(encoded: &[u8]) -> bool {
+        encoded.first() == Some(&SKETCH)
+    }
+
     /// What it makes of a string.
     ///
     /// # Errors
