@@ -29,3 +29,4 @@ pub mod strings;
 pub mod transaction;
 mod upkeep;
 pub mod wal;
+pub mod window;

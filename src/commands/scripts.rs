@@ -167,8 +167,8 @@ pub(super) fn add_program(
         return execution.error(TOO_MANY);
     }
     let context = execution.reply_context(Shape::Value);
-    let is_crowded = execution.context.scripts.is_crowded(shard, execution.context.now.monotonic);
-    execution.connection.begin_script(context, is_crowded);
+    let traffic = execution.context.scripts.traffic(shard, execution.context.now.monotonic);
+    execution.connection.begin_script(context, traffic);
 }
 
 /// The shard of all keys, or that of none; `None` after an error was answered.

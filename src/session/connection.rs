@@ -9,6 +9,7 @@ use proto::resp::encode;
 use shards::reply::Status;
 
 use crate::commands::errors;
+use crate::commands::scripts::rounds::Traffic;
 use crate::commands::transactions::Transaction;
 use crate::session::clients::{Client, ClientDirectory, ClientSlot};
 use crate::session::context::BufferPool;
@@ -63,9 +64,11 @@ enum Barrier {
     Room,
 }
 
-/// Scripts that a connection may always have under way. Nobody knows before how long their replies
-/// are, and a connection may not owe too much.
-const SCRIPTS_MIN: u16 = 32;
+/// Scripts that a connection begins with. Nobody knows before how long they take, or how long their
+/// replies are.
+const SCRIPTS_AT_FIRST: u16 = 8;
+/// Scripts that it may have under way on a core that is crowded with them.
+const CROWDED_SCRIPTS_MAX: u16 = 32;
 
 /// The protocol-neutral half of a session.
 #[derive(Debug)]
@@ -113,7 +116,7 @@ impl Connection {
             errand: None,
             pipelined: None,
             scripts: 0,
-            scripts_max: SCRIPTS_MIN,
+            scripts_max: SCRIPTS_AT_FIRST,
             barrier: Barrier::None,
             transaction: None,
             is_refusing: false,
@@ -142,20 +145,22 @@ impl Connection {
         self.barrier != Barrier::None
     }
 
-    /// Takes the next slot for the reply to a script, on a core that `is_crowded` with them or not.
-    pub fn begin_script(&mut self, context: ReplyContext, is_crowded: bool) {
+    /// Takes the next slot for the reply to a script, which has met with such `traffic`.
+    pub fn begin_script(&mut self, context: ReplyContext, traffic: Traffic) {
         self.replies.open(context);
         self.scripts += 1;
-        if is_crowded {
-            self.scripts_max = SCRIPTS_MIN;
-        }
+        self.scripts_max = match traffic {
+            Traffic::Light => self.scripts_max,
+            Traffic::Crowded => self.scripts_max.min(CROWDED_SCRIPTS_MAX),
+            Traffic::Jammed => 1,
+        };
     }
 
     /// Answers the script whose slot has the number `sequence`; with an error, if the connection
     /// would owe too much otherwise.
     pub fn finish_script(&mut self, sequence: u32, reply: &[u8], buffers: &mut BufferPool) {
         self.scripts -= 1;
-        self.scripts_max = (self.scripts_max + 1).min(fitting(reply.len())).max(SCRIPTS_MIN);
+        self.scripts_max = (self.scripts_max + 1).min(fitting(reply.len())).max(1);
         let has_room = has_room_beside(self.replies.buffered_bytes(), reply.len());
         self.replies.finish_with(sequence, buffers, |out| match has_room {
             true => out.extend_from_slice(reply),
@@ -234,10 +239,11 @@ impl Connection {
         self.phase == Phase::Open && self.replies.buffered_bytes() >= OUTPUT_HIGH_WATER_BYTES
     }
 
-    /// Whether it has as many requests in flight as a connection may have.
+    /// Whether it has as much in flight as it may have.
     pub fn is_at_limit(&self) -> bool {
         self.replies.slots_len() >= REQUESTS_IN_FLIGHT_MAX
             || self.replies.outstanding() >= REQUESTS_IN_FLIGHT_MAX as u32
+            || self.replies.is_paced()
     }
 
     /// Whether another request may be taken now.
@@ -248,7 +254,6 @@ impl Connection {
             && !self.is_barred_by(self.barrier)
             && !self.is_at_limit()
             && self.replies.buffered_bytes() < OUTPUT_HIGH_WATER_BYTES
-            && self.replies.has_room_for_questions()
             && !self.replies.is_catching_up()
             && !self.replies.is_overflowed()
     }

@@ -11,8 +11,9 @@
 //! A request that takes several steps stays in the input until its outcome is known; see
 //! [`errand`]. Transactions, and messages that wait for writes, do not (`pipelined`).
 //!
-//! Limits: a session takes no input while it has 1,024 requests under way or 1 MiB of replies
-//! unsent, and has to be closed when it owes 64 MiB. An idle session holds no buffers.
+//! Limits: a session takes no input while it has 1,024 requests under way, or fewer that are much
+//! work or have long answers, or 1 MiB of replies unsent. It has to be closed when it owes 64 MiB.
+//! An idle session holds no buffers.
 
 pub mod binary;
 pub mod clients;
@@ -301,7 +302,7 @@ impl Session {
         }
     }
 
-    /// Whether it has as many requests in flight as a connection may have.
+    /// Whether it has as much in flight as it may have.
     pub fn is_at_limit(&self) -> bool {
         self.connection.is_at_limit()
     }

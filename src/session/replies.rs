@@ -19,10 +19,12 @@
 
 mod chains;
 mod core_reads;
+mod labor;
 mod long_reads;
 mod order;
 mod output;
 mod questions;
+mod stash;
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -41,6 +43,7 @@ use crate::session::context::BufferPool;
 use chains::Chains;
 pub use core_reads::CoreReads;
 use core_reads::Share;
+use labor::{Labor, elements_of};
 use long_reads::{LongReads, PartialRead};
 #[cfg(test)]
 pub use order::CHAINED_READS_MAX;
@@ -48,8 +51,9 @@ use order::Order;
 use output::Output;
 #[cfg(test)]
 pub use questions::QUESTIONS_MAX;
-use questions::{OWED_BYTES_MAX, Questions, weight_of};
-pub use questions::{fitting, has_room_beside, transaction_weight};
+use questions::{Answer, OWED_BYTES_MAX, Questions, weight_of, weight_of_keys};
+pub use questions::{TransactionWeight, fitting, has_room_beside};
+use stash::{Span, Stash};
 
 /// How the outcome of a request is put into words, with what the protocol needs for it.
 #[derive(Clone, Copy, Debug)]
@@ -135,65 +139,6 @@ pub enum Aggregate {
     AllOk,
 }
 
-/// A range of a stash. Empty ranges may start anywhere.
-#[derive(Clone, Copy, Debug, Default)]
-struct Span {
-    start: u32,
-    length: u32,
-}
-
-/// Bytes that wait for their slot to become the head.
-#[derive(Debug, Default)]
-struct Stash {
-    bytes: Vec<u8>,
-    live: usize,
-}
-
-/// Size from which a stash is worth compacting, in bytes.
-const STASH_COMPACT_BYTES: usize = 64 << 10;
-
-impl Stash {
-    fn add(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> Span {
-        let start = self.bytes.len();
-        write(&mut self.bytes);
-        self.keep_from(start)
-    }
-
-    /// Counts in what was appended from `start` on.
-    fn keep_from(&mut self, start: usize) -> Span {
-        let length = self.bytes.len() - start;
-        self.live += length;
-        Span { start: start as u32, length: length as u32 }
-    }
-
-    fn get(&self, span: Span) -> &[u8] {
-        let start = span.start as usize;
-        self.bytes.get(start..start + span.length as usize).unwrap_or_default()
-    }
-
-    fn release(&mut self, span: Span) {
-        self.live -= (span.length as usize).min(self.live);
-        if self.live == 0 {
-            self.bytes.clear();
-        }
-    }
-
-    fn is_sparse(&self) -> bool {
-        self.bytes.len() > STASH_COMPACT_BYTES && self.live < self.bytes.len() / 2
-    }
-
-    /// Moves what `span` covers to the end of `target`, and the span with it.
-    fn relocate(&self, span: &mut Span, target: &mut Vec<u8>) {
-        let start = target.len() as u32;
-        target.extend_from_slice(self.get(*span));
-        span.start = start;
-    }
-
-    fn forget(&mut self) {
-        *self = Stash::default();
-    }
-}
-
 /// One part of a request with several.
 #[derive(Clone, Copy, Debug)]
 struct Part {
@@ -223,10 +168,11 @@ struct Slot {
     failure: Option<Status>,
     /// Whether a part that writes is done.
     some_written: bool,
+    /// What its parts have come to so far; for an [`Aggregate::Array`] the bytes of their values.
     total: u64,
     /// For a read of which only the first part of the value was asked for.
     partial: Option<PartialRead>,
-    /// Whether it asks a collection, and for how much nobody knows.
+    /// What it counts for among the [`Questions`]; zero if it is none.
     question_weight: u16,
     /// When the request came, or zero if it does not matter how long it takes.
     since_us: u32,
@@ -286,6 +232,7 @@ pub struct ReplyQueue {
     share: Share,
     overflowed: bool,
     questions: Questions,
+    labor: Labor,
     /// Who may answer the reads that are sent from now on.
     read_from: ReadFrom,
     /// Whether reads do not count as uses of their keys.
@@ -330,7 +277,8 @@ impl ReplyQueue {
         };
         let command = &Command { operation, ..*command };
         let question_weight = weight_of(&operation, value_bytes_max);
-        self.questions.ask(question_weight);
+        self.questions.ask(question_weight, &mut self.share);
+        self.labor.begin(sequence, elements_of(&operation), &self.share);
         let held = self.hold(held);
         self.slots.push_back(Slot {
             waiting: 1,
@@ -374,6 +322,11 @@ impl ReplyQueue {
 
     /// Ends the request that [`begin_parts`](Self::begin_parts) opened.
     pub fn end_parts(&mut self, buffers: &mut BufferPool) {
+        if let Some(slot) = self.slots.back_mut().filter(|slot| slot.aggregate == Aggregate::Array)
+        {
+            slot.question_weight = weight_of_keys(slot.parts as usize);
+            self.questions.ask(slot.question_weight, &mut self.share);
+        }
         if self.slots.len() == 1 {
             self.advance(buffers);
         }
@@ -427,9 +380,10 @@ impl ReplyQueue {
                 } else {
                     let (shard, is_write) = (slot.shard, slot.is_write);
                     if slot.question_weight > 0 {
-                        let bytes = answer_bytes(reply.status, value);
-                        self.questions.settle(slot.question_weight, bytes);
+                        let answer = Answer::of(reply.status, answer_bytes(reply.status, value));
+                        self.questions.settle(slot.question_weight, answer, &mut self.share);
                     }
+                    self.labor.note_outcome(|| reply.status.class() == Class::Done);
                     self.settle(shard, is_write);
                     self.conclude(offset, reply, value, buffers);
                 }
@@ -529,13 +483,18 @@ impl ReplyQueue {
         sequence
     }
 
-    /// The same for a transaction, which counts for so many questions. It ends with
-    /// [`finish_transaction`](Self::finish_transaction).
-    pub fn open_transaction(&mut self, context: ReplyContext, is_write: bool, weight: u16) -> u32 {
+    /// The same for a transaction. It ends with [`finish_transaction`](Self::finish_transaction).
+    pub fn open_transaction(
+        &mut self,
+        context: ReplyContext,
+        is_write: bool,
+        weight: TransactionWeight,
+    ) -> u32 {
         let (sequence, since_us) = (self.next_sequence(), self.share.now_us());
-        self.questions.ask(weight);
+        self.questions.ask(weight.questions, &mut self.share);
+        self.labor.begin(sequence, weight.elements, &self.share);
         let slot = Slot { waiting: 1, is_write, since_us, ..Slot::new(context) };
-        self.slots.push_back(Slot { question_weight: weight, ..slot });
+        self.slots.push_back(Slot { question_weight: weight.questions, ..slot });
         sequence
     }
 
@@ -550,7 +509,10 @@ impl ReplyQueue {
         refuse: impl FnOnce(&mut Vec<u8>),
     ) {
         let Some(slot) = self.slots.get(sequence.wrapping_sub(self.head) as usize) else { return };
-        self.questions.settle(slot.question_weight, answered_bytes.max(reply.len()));
+        let answer =
+            Answer { bytes: answered_bytes.max(reply.len()), is_withheld: reply.starts_with(b"-") };
+        self.questions.settle(slot.question_weight, answer, &mut self.share);
+        self.labor.note_outcome(|| !answer.is_withheld);
         match has_room_beside(self.buffered_bytes(), reply.len()) {
             true => self.finish_with(sequence, buffers, |out| out.extend_from_slice(reply)),
             false => self.finish_with(sequence, buffers, refuse),
@@ -663,7 +625,8 @@ impl ReplyQueue {
         match slot.aggregate {
             Aggregate::Sum => slot.total = slot.total.saturating_add(reply.number),
             Aggregate::CountOk => slot.total += u64::from(reply.status == Status::Ok),
-            Aggregate::Single | Aggregate::InParts | Aggregate::Array | Aggregate::AllOk => {}
+            Aggregate::Array => slot.total += value.map_or(0, <[u8]>::len) as u64,
+            Aggregate::Single | Aggregate::InParts | Aggregate::AllOk => {}
         }
         let is_failure = match slot.aggregate {
             Aggregate::AllOk => reply.status != Status::Ok,
@@ -680,6 +643,10 @@ impl ReplyQueue {
             && (slot.aggregate, slot.failure) != (Aggregate::Array, Some(Status::TooLarge))
         {
             slot.failure = Some(reply.status);
+        }
+        if slot.waiting == 0 && slot.question_weight > 0 {
+            let answer = Answer::of(slot.failure.unwrap_or(Status::Ok), slot.total as usize);
+            self.questions.settle(slot.question_weight, answer, &mut self.share);
         }
         let (shard, is_write) = (part.shard, part.is_write);
         self.settle(shard, is_write);
@@ -709,6 +676,7 @@ impl ReplyQueue {
                 self.share.note_request(since_us, is_write);
             }
         }
+        self.labor.end_before(self.head, &self.share);
         if self.stash.is_sparse() || self.held.is_sparse() {
             self.compact();
         }
@@ -918,9 +886,10 @@ impl ReplyQueue {
         self.order.is_catching_up()
     }
 
-    /// Whether another question about a collection may be asked.
-    pub fn has_room_for_questions(&self) -> bool {
-        self.questions.has_room()
+    /// Whether no request is to be taken until some are answered that are much work, or may have
+    /// long answers.
+    pub fn is_paced(&self) -> bool {
+        !self.questions.has_room() || !self.labor.has_room()
     }
 
     /// Whether more output gathered than a connection may owe.
@@ -950,6 +919,7 @@ impl ReplyQueue {
             + self.held.bytes.capacity()
             + self.output.capacity()
             + self.chains.capacity_bytes()
+            + self.labor.capacity_bytes()
             + self.long_reads.capacity_bytes()
     }
 
@@ -959,6 +929,7 @@ impl ReplyQueue {
             self.slots = VecDeque::new();
             self.parts = VecDeque::new();
             self.chains = Chains::default();
+            self.labor = Labor::default();
             self.stash.forget();
             self.held.forget();
             self.output.trim();

@@ -6,6 +6,7 @@ mod long_reads;
 mod long_writes;
 mod malformed;
 mod ordering;
+mod pacing;
 
 use std::net::SocketAddr;
 use std::rc::Rc;

@@ -31,14 +31,12 @@
 mod load;
 #[cfg(test)]
 mod tests;
-mod window;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use hashbrown::HashMap;
 
 use self::load::{Claiming, Kind, Load, Part, Scale, is_laborious};
-use self::window::{Departure, Window};
 use super::Core;
 use super::replica::GATHERED_BYTES_MAX;
 use crate::contract::{AdmissionCounts, CoreConfig, Outputs};
@@ -47,6 +45,7 @@ use crate::entry::EntryBuilder;
 use crate::ids::{Nanos, NodeId, ShardId};
 use crate::reply::{Class, Reply, Status, Token};
 use crate::request::{ReadFrom, Request, RequestBatch};
+use crate::window::{Departure, Window};
 
 /// In a cluster with more cores the least windows are smaller: they share its links and disks.
 const FULL_WINDOWS_MAX: usize = 16;

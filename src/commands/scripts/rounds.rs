@@ -52,6 +52,8 @@ const WAITING_MAX: usize = 16 << 10;
 const WAITING_BYTES_MAX: usize = 32 << 20;
 /// A line whose first script has waited for so long has enough.
 const CROWDED_AFTER: Nanos = Nanos(50_000_000);
+/// It is jammed if it also has more than so many rounds have time for. More would only wait.
+const JAMMED_ROUNDS: usize = 4;
 /// Scripts in a round.
 const ROUND_SCRIPTS_MAX: usize = 256;
 /// Different keys of a round. One script may have as many; with the others there is room for what
@@ -147,6 +149,17 @@ pub struct Job {
     pub number: u64,
 }
 
+/// How many scripts connections should bring, so that none have to be refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Traffic {
+    /// As many as they like.
+    Light,
+    /// Few: much waits, or it has waited for long. That may be for a leader which is far away.
+    Crowded,
+    /// One at a time: it is for the scripts before them that they wait.
+    Jammed,
+}
+
 /// A script that is done.
 #[derive(Debug)]
 pub struct Finished {
@@ -198,6 +211,8 @@ struct Line {
     remedies: &'static [Remedy],
     /// Whether the next round is to have one script, since several had too much.
     is_narrow: bool,
+    /// How many scripts the last round has run, if it had no time or room for all.
+    width: Option<usize>,
     /// Rounds in a row whose keys were changed by others.
     losses: u32,
     /// Whether the round has claimed the shard, and not released it.
@@ -250,13 +265,21 @@ impl Rounds {
         true
     }
 
-    /// Whether so much waits, or for so long on `shard`, that connections should bring little
-    /// before any are refused.
-    pub fn is_crowded(&self, shard: ShardId, now: Nanos) -> bool {
-        let first = self.lines.get(&shard).and_then(|line| line.waiting.front());
-        self.waiting >= WAITING_MAX / 8
+    /// How much waits on this core, and for how long on `shard`.
+    pub fn traffic(&self, shard: ShardId, now: Nanos) -> Traffic {
+        let is_late = |job: &Job| job.began.0 + CROWDED_AFTER.0 < now.0;
+        let line = self.lines.get(&shard);
+        // A round begins with all, and puts those back that it has no time for.
+        if let Some(Line { width: Some(width), jobs, waiting, .. }) = line
+            && jobs.len() + waiting.len() > JAMMED_ROUNDS * width
+            && jobs.first().or(waiting.front()).is_some_and(is_late)
+        {
+            return Traffic::Jammed;
+        }
+        let is_crowded = self.waiting >= WAITING_MAX / 8
             || self.waiting_bytes >= WAITING_BYTES_MAX / 8
-            || first.is_some_and(|job| job.began.0 + CROWDED_AFTER.0 < now.0)
+            || line.and_then(|line| line.waiting.front()).is_some_and(is_late);
+        if is_crowded { Traffic::Crowded } else { Traffic::Light }
     }
 
     /// Takes out what waits and was not begun.
@@ -666,6 +689,7 @@ impl Line {
             };
             played.push(Played { reply, calls, from, to: stage.mark() });
         }
+        self.width = (played.len() < self.jobs.len()).then_some(played.len());
         self.begin_anew(played.len());
         played
     }

@@ -277,12 +277,12 @@ fn a_script_whose_writes_change_nothing_writes_no_log() {
 #[test]
 fn a_connection_has_more_scripts_under_way_while_replies_are_short_and_the_core_has_room() {
     for (reply_bytes, argument_bytes, waited_ms, expected) in
-        [(1, 1, 0, 128), (1 << 18, 1, 0, 32), (1, 1 << 17, 0, 32), (1, 1, 100, 32)]
+        [(1, 1, 0, 128), (1 << 19, 1, 0, 15), (1, 1 << 17, 0, 32), (1, 1, 100, 32)]
     {
         let mut rig = Rig::new(PortKind::AnyCore);
         let script = format!("return string.rep('x', {reply_bytes})");
         let words = [b"EVAL", script.as_bytes(), b"0", &vec![b'a'; argument_bytes]];
-        for _ in 0..100 {
+        for _ in 0..130 {
             rig.request(&words);
         }
         let mut input = Vec::new();

@@ -274,6 +274,7 @@ fn transactions_with_long_replies_are_taken_few_at_a_time() {
 fn scripts_whose_replies_are_too_much_together_leave_their_connection_open() {
     let mut rig = rig_before_long_answers();
     let scripted = "MULTI\r\nEVAL \"return redis.call('GET', KEYS[1])\" 1 long\r\nEXEC\r\n";
+    (0..20).for_each(|_| drop(rig.command("EVAL return(1) 0")));
     rig.feed(scripted.repeat(20).as_bytes());
     while rig.session.scripts() > 0 {
         rig.answer();

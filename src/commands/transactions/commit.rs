@@ -20,7 +20,7 @@ use crate::commands::render::Shape;
 use crate::commands::{Execution, errors};
 use crate::pubsub::{PubSub, bytes_of};
 use crate::session::context::BufferPool;
-use crate::session::replies::{CALLED, ReplyQueue, has_room_beside, transaction_weight};
+use crate::session::replies::{CALLED, ReplyQueue, TransactionWeight, has_room_beside};
 
 /// Transactions whose memory a core keeps: about as many as it answers in a busy turn.
 const SPARES_MAX: usize = 256;
@@ -116,7 +116,7 @@ impl Commit {
         progress.unanswered = self.parts.len();
         progress.is_write =
             !progress.calls.is_empty() || each(encoded).any(|command| !command.operation.is_read());
-        let weight = transaction_weight(encoded, execution.context.facts.value_bytes_max);
+        let weight = TransactionWeight::of(encoded, execution.context.facts.value_bytes_max);
         let context = execution.reply_context(Shape::Value);
         let replies = &mut execution.connection.replies;
         progress.sequence = replies.open_transaction(context, progress.is_write, weight);

@@ -10,7 +10,8 @@
 //! does not answer, the last of a thousand would wait for minutes.
 //!
 //! What it does not limit: replies that are here and that clients do not take; values that are
-//! asked for as a whole, since their connection writes them next, or many keys with one request.
+//! asked for as a whole, since their connection writes them next. For reads of many keys and of
+//! collections it only keeps the sum that [`questions`](super::questions) go by.
 //!
 //! Invariants:
 //! - Who reads on holds a [`Place`], which is free again when that is dropped, however the read or
@@ -37,6 +38,10 @@ const WHOLE_READS: usize = 64;
 #[derive(Debug, Default)]
 pub struct CoreReads {
     unanswered: Cell<usize>,
+    /// What the answers to all [questions](super::questions) are expected to come to,
+    known_bytes: Cell<usize>,
+    /// and apart from that those of connections that have had none.
+    guessed_bytes: Cell<usize>,
     taken: Cell<u32>,
     /// The connections that wait for a place, and since when.
     waiting: RefCell<VecDeque<(u32, Nanos)>>,
@@ -75,13 +80,15 @@ enum Turn {
 pub(super) struct Share {
     core: Rc<CoreReads>,
     unanswered: u32,
+    expected_bytes: usize,
+    is_known: bool,
     turn: Turn,
 }
 
 impl Share {
     /// The share of a connection that has asked for nothing yet.
     pub fn new(core: Rc<CoreReads>) -> Self {
-        Share { core, unanswered: 0, turn: Turn::Absent }
+        Share { core, unanswered: 0, expected_bytes: 0, is_known: false, turn: Turn::Absent }
     }
 
     /// Notes that the engine was asked for something.
@@ -98,6 +105,19 @@ impl Share {
             self.unanswered -= 1;
             self.core.unanswered.set(self.core.unanswered.get() - 1);
         }
+    }
+
+    /// Notes how many bytes it expects for all its questions now, and whether that `is_known` from
+    /// earlier answers. Returns how many the core does. Guesses count only for who guesses himself:
+    /// most are far too high, and where connections come and go there are always some.
+    #[inline]
+    pub fn expect_answers(&mut self, bytes: usize, is_known: bool) -> usize {
+        let CoreReads { known_bytes, guessed_bytes, .. } = &*self.core;
+        let sum = |is_known| if is_known { known_bytes } else { guessed_bytes };
+        sum(self.is_known).update(|sum| sum - self.expected_bytes);
+        sum(is_known).update(|sum| sum + bytes);
+        (self.expected_bytes, self.is_known) = (bytes, is_known);
+        known_bytes.get() + if is_known { 0 } else { guessed_bytes.get() }
     }
 
     /// When the core last looked at the clock, in microseconds that begin anew every hour or so,
@@ -156,6 +176,7 @@ impl Share {
 impl Drop for Share {
     fn drop(&mut self) {
         self.core.unanswered.set(self.core.unanswered.get() - self.unanswered as usize);
+        self.expect_answers(0, false);
     }
 }
 

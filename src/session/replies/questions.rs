@@ -1,10 +1,14 @@
 //! How many requests a connection has under way of whose answers nobody knows how long they are.
 //!
-//! These *questions* are reads of collections and of parts of strings, writes that return a value
-//! or elements, and transactions. A connection may not owe too much. So it begins with few, and
-//! goes on with as many as would come to [`ANSWERS_BYTES`] if all were as long as those that came
-//! last. If they are much longer after all, reads and transactions that would make it owe more than
-//! [`OWED_BYTES_MAX`] get an error in their place.
+//! These *questions* are reads of collections, of several keys and of parts of strings, writes that
+//! return a value or elements, and transactions. A connection may not owe too much. So it begins
+//! with few, and goes on with as many as would come to [`ANSWERS_BYTES`] if all were as long as
+//! those that came last. If they are much longer after all, reads and transactions that would make
+//! it owe more than [`OWED_BYTES_MAX`] get an error in their place.
+//!
+//! All connections of a core share its links, and the time that it takes to put answers into words.
+//! While they expect much together, one that expects more than a little waits for an answer before
+//! it asks on. So it is never held up without being owed a reply (ADR 64).
 //!
 //! Writes that search a list or copy a value count as well. Their answers are short, but the last
 //! of a thousand would wait for longer than its deadline.
@@ -14,8 +18,12 @@
 use proto::limits::{OUTPUT_HIGH_WATER_BYTES, REQUESTS_IN_FLIGHT_MAX};
 use shards::collections::Call;
 use shards::command::Operation;
+use shards::reply::{Class, Status};
 use shards::strings::Question;
 use shards::transaction;
+
+use super::core_reads::Share;
+use super::labor::elements_of;
 
 /// Questions that a connection begins with.
 const QUESTIONS_AT_FIRST: u16 = 8;
@@ -34,14 +42,51 @@ const ANSWERS_BYTES: usize = 8 << 20;
 /// See the module's description. Reads of strings come to 36 MiB at most, and are not refused:
 /// beside them there is still room for answers, and beside answers for most of them.
 pub(super) const OWED_BYTES_MAX: usize = 48 << 20;
+/// What a connection expects of each question until it has had an answer.
+const UNKNOWN_ANSWER_BYTES: usize = ANSWERS_BYTES / QUESTIONS_AT_FIRST as usize;
+/// What all connections of a core may expect: as elements they take a fifth of a second.
+const CORE_ANSWERS_BYTES: usize = 32 << 20;
+/// What each may expect whatever the others do.
+const OWN_ANSWERS_BYTES: usize = 64 << 10;
 /// Answers up to this length are never too much: an error would save nothing.
 const SHORT_ANSWER_BYTES: usize = 4 << 10;
 
 /// See the module's description.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Questions {
+    /// How many are not answered,
+    count: u32,
+    /// and what they count for.
     unanswered: u16,
+    /// How much that may be by its own answers,
     allowed: u16,
+    /// and with regard to the core, as of its last question or answer.
+    limit: u16,
+    /// How long the longest of the last answers was: it counts half for each that has followed.
+    recent_bytes: Option<u32>,
+}
+
+/// What came of a question.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Answer {
+    pub bytes: usize,
+    /// Whether it is an error that may stand for a long answer.
+    pub is_withheld: bool,
+}
+
+impl Answer {
+    /// One with this status, and so many bytes.
+    pub fn of(status: Status, bytes: usize) -> Self {
+        Answer { bytes, is_withheld: status.class() != Class::Done }
+    }
+}
+
+/// What a transaction counts for.
+#[derive(Clone, Copy, Debug)]
+pub struct TransactionWeight {
+    pub(super) questions: u16,
+    /// The fields and members that it changes.
+    pub(super) elements: usize,
 }
 
 /// What a question counts for. About a string it is known beforehand how much it may look at, and
@@ -56,7 +101,7 @@ pub(super) fn weight_of(operation: &Operation<'_>, value_bytes_max: usize) -> u1
             u16::from(Call::takes_elements(call) || Call::passes_by_all(call))
         }
         Operation::Transaction { commands } | Operation::ReadTransaction { commands } => {
-            transaction::count(commands).div_ceil(KEYS_PER_QUESTION) as u16
+            weight_of_keys(transaction::count(commands))
         }
         Operation::Ask { .. }
         | Operation::TakeOver { .. }
@@ -72,17 +117,28 @@ pub(super) fn weight_of(operation: &Operation<'_>, value_bytes_max: usize) -> u1
     }
 }
 
-/// What a transaction counts for that has these encoded commands, for whichever shards.
-pub fn transaction_weight(commands: &[u8], value_bytes_max: usize) -> u16 {
-    let weights = transaction::each(commands).map(|command| match command.operation {
-        // Nothing of the value can be left for later.
-        Operation::Get { .. } => 1 + value_bytes_max / ANSWERS_BYTES,
-        // It is work for every replica that nobody else can come between.
-        Operation::Change { call } if Call::passes_by_all(call) => usize::from(SEARCH_WEIGHT),
-        Operation::TakeOver { .. } => usize::from(SEARCH_WEIGHT),
-        operation => usize::from(weight_of(&operation, value_bytes_max)),
-    });
-    weights.sum::<usize>().clamp(1, QUESTIONS_MAX) as u16
+/// What a command on so many keys counts for.
+pub(super) fn weight_of_keys(keys: usize) -> u16 {
+    keys.div_ceil(KEYS_PER_QUESTION).min(QUESTIONS_MAX) as u16
+}
+
+impl TransactionWeight {
+    /// That of one with these encoded commands, for whichever shards.
+    pub fn of(commands: &[u8], value_bytes_max: usize) -> Self {
+        let (mut questions, mut elements) = (0, 0);
+        for command in transaction::each(commands) {
+            elements += elements_of(&command.operation);
+            questions += match command.operation {
+                // Nothing of the value can be left for later.
+                Operation::Get { .. } => 1 + value_bytes_max / ANSWERS_BYTES,
+                // It is work for every replica that nobody else can come between.
+                Operation::Change { call } if Call::passes_by_all(call) => SEARCH_WEIGHT.into(),
+                Operation::TakeOver { .. } => SEARCH_WEIGHT.into(),
+                operation => weight_of(&operation, value_bytes_max).into(),
+            };
+        }
+        TransactionWeight { questions: questions.clamp(1, QUESTIONS_MAX) as u16, elements }
+    }
 }
 
 /// Whether a transaction or a script may be answered with `bytes` where others are `owed` to its
@@ -98,26 +154,46 @@ pub fn fitting(bytes: usize) -> u16 {
 
 impl Default for Questions {
     fn default() -> Self {
-        Questions { unanswered: 0, allowed: QUESTIONS_AT_FIRST }
+        let allowed = QUESTIONS_AT_FIRST;
+        Questions { count: 0, unanswered: 0, allowed, limit: allowed, recent_bytes: None }
     }
 }
 
 impl Questions {
-    /// Notes a question. What is queued for a transaction is sent with it, however much that is.
+    /// Notes a question, unless its weight is zero. What is queued for a transaction is sent with
+    /// it, however much that is.
     #[inline]
-    pub fn ask(&mut self, weight: u16) {
-        self.unanswered = self.unanswered.saturating_add(weight);
+    pub fn ask(&mut self, weight: u16, share: &mut Share) {
+        if weight > 0 {
+            self.count += 1;
+            self.unanswered = self.unanswered.saturating_add(weight);
+            self.tell_core(share);
+        }
     }
 
-    /// Notes an answer with so many bytes.
-    pub fn settle(&mut self, weight: u16, bytes: usize) {
+    /// Notes an answer.
+    pub fn settle(&mut self, weight: u16, answer: Answer, share: &mut Share) {
+        self.count = self.count.saturating_sub(1);
         self.unanswered = self.unanswered.saturating_sub(weight);
-        self.allowed = (2 * self.allowed).min(fitting(bytes)).max(1);
+        self.allowed = (2 * self.allowed).min(fitting(answer.bytes)).max(1);
+        if !answer.is_withheld {
+            let bytes = answer.bytes.min(OWED_BYTES_MAX) as u32;
+            self.recent_bytes = Some(bytes.max(self.recent_bytes.unwrap_or(0) / 2));
+        }
+        self.tell_core(share);
+    }
+
+    fn tell_core(&mut self, share: &mut Share) {
+        let each_bytes = self.recent_bytes.map_or(UNKNOWN_ANSWER_BYTES, |bytes| bytes as usize);
+        let own_bytes = self.count as usize * each_bytes;
+        let all_bytes = share.expect_answers(own_bytes, self.recent_bytes.is_some());
+        let is_crowded = all_bytes >= CORE_ANSWERS_BYTES && own_bytes >= OWN_ANSWERS_BYTES;
+        self.limit = if is_crowded { 1 } else { self.allowed };
     }
 
     /// Whether another one may be asked.
     #[inline]
     pub fn has_room(&self) -> bool {
-        self.unanswered < self.allowed
+        self.unanswered < self.limit
     }
 }

@@ -1,4 +1,5 @@
-//! How many bytes of requests of one kind a core may have under way to one leader.
+//! How many bytes of requests of one kind may be under way: from a core to one leader, or of one
+//! connection.
 //!
 //! Nobody tells a core what links and disks carry, and it shares them with others. It sees how long
 //! its writes take, though. While that is less than a *target* the window grows by what is
@@ -20,7 +21,7 @@ const USED_PARTS: usize = 4;
 
 /// What a window had in it when a request had left.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Departure {
+pub struct Departure {
     under_way_bytes: usize,
     /// The part of its shard.
     shard_bytes: usize,
@@ -28,7 +29,7 @@ pub(super) struct Departure {
 
 /// See the module's description.
 #[derive(Debug)]
-pub(super) struct Window {
+pub struct Window {
     limit_bytes: usize,
     limit_bytes_min: usize,
     under_way_bytes: usize,
@@ -46,9 +47,14 @@ impl Window {
     }
 
     /// Whether a shard that has `shard_bytes` under way may send a write, of whatever length. It
-    /// may have as much as is still free, as in [`Room`](crate::engine::room::Room).
+    /// may have as much as is still free, as in `engine/room.rs`.
     pub fn has_room(&self, shard_bytes: usize) -> bool {
         shard_bytes + self.under_way_bytes < self.limit_bytes
+    }
+
+    /// What has left and is not released.
+    pub fn under_way_bytes(&self) -> usize {
+        self.under_way_bytes
     }
 
     /// What a shard may add to what [`has_room`](Self::has_room) allows, and still leave some.

@@ -1,0 +1,148 @@
+//! What is much work, or has long answers, stays in the input until it can be done in time.
+
+use std::rc::Rc;
+
+use shards::reply::{Reply, Status};
+
+use super::Rig;
+use crate::session::replies::QUESTIONS_MAX;
+use crate::session::{CoreReads, PortKind};
+
+/// Words for so many members, or keys.
+fn numbers(count: usize) -> String {
+    (0..count).map(|number| format!(" {number}")).collect()
+}
+
+/// A connection that never runs out of the same request.
+struct Loader {
+    rig: Rig,
+    core: Rc<CoreReads>,
+    request: String,
+}
+
+impl Loader {
+    fn new(request: String) -> Self {
+        let core = Rc::<CoreReads>::default();
+        let rig = Rig::sharing(PortKind::AnyCore, core.clone());
+        core.set_now(rig.now.monotonic);
+        Loader { rig, core, request }
+    }
+
+    /// Lets it send what it may, all of which is answered after `trip_ms`, and `each_ms` for each.
+    /// Returns how many those were.
+    fn trip(&mut self, trip_ms: u64, each_ms: u64) -> u64 {
+        while self.rig.session.wants_input() {
+            self.rig.feed(self.request.as_bytes());
+        }
+        assert!(self.rig.session.is_at_limit(), "or it would never be shed");
+        let sent = self.rig.requests.requests().len() as u64;
+        self.rig.now.monotonic.0 += (trip_ms + sent * each_ms) * 1_000_000;
+        self.core.set_now(self.rig.now.monotonic);
+        self.rig.answer();
+        assert_eq!(self.rig.output().contains(&b'-'), self.rig.engine.failure.is_some());
+        sent
+    }
+}
+
+#[test]
+fn a_connection_has_as_many_members_under_way_as_are_done_in_time() {
+    let [whole, half] = [500, 250].map(|count| format!("SADD k{}\r\n", numbers(count)));
+    for request in [whole, format!("MULTI\r\n{half}{half}EXEC\r\n")] {
+        let mut loader = Loader::new(request);
+        loader.rig.session.connection.replies.start_at(u32::MAX - 20);
+        assert_eq!([(); 7].map(|()| loader.trip(1, 0)), [2, 4, 8, 16, 32, 64, 64]);
+        let [.., few] = [(); 20].map(|()| loader.trip(1, 5));
+        assert!((5..=20).contains(&few), "{few} of 5 ms each");
+        let [.., many] = [(); 20].map(|()| loader.trip(200, 0));
+        assert_eq!(many, 64, "a way that is long is not full");
+        loader.rig.fail_with(Some(Status::Overloaded));
+        let [.., refused] = [(); 4].map(|()| loader.trip(0, 0));
+        assert_eq!(refused, 2, "refusals are no sign of speed");
+        loader.rig.session.trim();
+        assert_eq!(loader.rig.session.connection.replies.capacity_bytes(), 0);
+    }
+}
+
+#[test]
+fn writes_of_few_members_and_those_of_lists_are_not_held_back() {
+    for request in ["SADD k 1 2 3\r\n".to_owned(), format!("RPUSHX k{}\r\n", numbers(50))] {
+        assert_eq!(Loader::new(request).trip(1, 0), 1_024);
+    }
+}
+
+/// Lets a connection ask as many questions as it may. Returns how many it has under way then.
+fn ask(rig: &mut Rig) -> usize {
+    while rig.session.wants_input() {
+        rig.feed(b"HGETALL h\r\n");
+    }
+    rig.session.outstanding() as usize
+}
+
+#[test]
+fn a_crowd_that_expects_long_answers_asks_one_question_each_and_holds_up_nobody_else() {
+    let core = Rc::<CoreReads>::default();
+    let used_to = |bytes| {
+        let mut rig = Rig::sharing(PortKind::AnyCore, core.clone());
+        rig.request(&[b"HSET", b"h", b"f", &vec![b'v'; bytes]]);
+        rig.exchange(&b"HGETALL h\r\n".repeat(5));
+        rig
+    };
+    let (mut crowd, mut modest) = ([500_000; 6].map(used_to), used_to(100));
+    assert_eq!(crowd.each_mut().map(ask), [16, 16, 16, 16, 4, 1]);
+    assert_eq!(ask(&mut modest), QUESTIONS_MAX);
+
+    let mut newcomer = Rig::sharing(PortKind::AnyCore, core.clone());
+    assert_eq!(ask(&mut newcomer), 1, "nothing is known of its answers");
+    let token = newcomer.requests.requests()[0].token;
+    newcomer.requests.clear();
+    newcomer.reply(Reply::bare(token, Status::ReadTimeout), None);
+    assert_eq!(ask(&mut newcomer), 1, "nor after an error");
+    newcomer.answer();
+    assert_eq!(ask(&mut newcomer), 32);
+
+    let [gone, _second, _third, _fourth, _fifth, mut last] = crowd;
+    drop(gone);
+    last.exchange(b"");
+    assert_eq!(ask(&mut last), 16, "who is gone expects nothing");
+}
+
+#[test]
+fn newcomers_hold_up_only_each_other() {
+    let core = Rc::<CoreReads>::default();
+    let [mut known, mut newcomers @ ..] =
+        [(); 6].map(|()| Rig::sharing(PortKind::AnyCore, core.clone()));
+    known.request(&[b"HSET", b"h", b"f", &[b'v'; 20_000]]);
+    known.command("HGETALL h");
+    assert_eq!(newcomers.each_mut().map(ask), [8, 8, 8, 8, 1]);
+    assert_eq!(ask(&mut known), 16);
+}
+
+#[test]
+fn a_pipeline_of_reads_of_many_long_values_is_answered_whole() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    for key in 0..4 {
+        rig.request(&[b"SET", key.to_string().as_bytes(), &vec![b'v'; 500_000]]);
+    }
+    let request = format!("MGET{}\r\n", numbers(4));
+    let length = rig.exchange(request.as_bytes()).len();
+    assert_eq!(rig.exchange(request.repeat(80).as_bytes()).len(), 80 * length);
+}
+
+#[test]
+fn scripts_come_one_at_a_time_while_they_wait_for_those_before_them() {
+    let script = "EVAL return(1) 1 k\r\n";
+    for (waiting, waited_ms, is_jammed) in [(20, 100, true), (20, 0, false), (3, 100, false)] {
+        let mut rig = Rig::new(PortKind::AnyCore);
+        (0..30).for_each(|_| drop(rig.exchange(script.as_bytes())));
+        // A round has time for one.
+        rig.scripts.lua.time_limits.round = std::time::Duration::ZERO;
+        rig.feed(script.repeat(waiting + 1).as_bytes());
+        rig.answer();
+        rig.advance_scripts();
+        // The next round has begun with all that are left.
+        rig.advance_scripts();
+        rig.now.monotonic.0 += waited_ms * 1_000_000;
+        rig.feed(script.repeat(2).as_bytes());
+        assert_eq!(rig.session.scripts() as usize - waiting, if is_jammed { 1 } else { 2 });
+    }
+}
