@@ -217,6 +217,14 @@ pub enum Input<'a> {
         /// The other end.
         to: Address,
     },
+    /// About so many bytes wait to be sent on the bulk lane of a link. It holds until the next of
+    /// these, or the end of the link. Long answers are refused before they would break it.
+    BulkWaits {
+        /// The other end.
+        to: Address,
+        /// How many.
+        bytes: usize,
+    },
     /// A disk operation has ended.
     Disk {
         /// Which.

@@ -251,6 +251,7 @@ impl Core {
             }
             Input::LinkUp { to, cores } => self.link_up(to, cores),
             Input::LinkDown { to } => self.link_down(to, outputs),
+            Input::BulkWaits { to, bytes } => self.outbox.note_waiting(to, bytes),
             Input::Disk { id, result } => self.take_completion(id, result, outputs),
             Input::DiskRoom(bytes) => self.journal.room_bytes = bytes,
             Input::Admin(command) => self.take_admin(command),

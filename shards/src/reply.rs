@@ -106,8 +106,8 @@ statuses! {
     CoveredBySnapshot = 130, Unknown, "a snapshot covered the outcome";
     /// The replica stopped, and with it what it knew of the command.
     ReplicaStopped = 131, Unknown, "the replica stopped before the outcome was known";
-    /// The answers to the commands of a transaction, or of a turn, are too long together. They
-    /// have run.
+    /// The answers to the commands of a transaction, of a turn or on a link are too long together.
+    /// They have run.
     AnswersTooLong = 132, Unknown, "the command ran, and the answers are too long together";
 }
 

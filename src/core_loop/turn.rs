@@ -7,8 +7,8 @@
 
 use std::rc::Rc;
 
-use shards::contract::{Input, OutFrame};
-use shards::ids::Nanos;
+use shards::contract::{Input, Lane, OutFrame};
+use shards::ids::{Address, Nanos};
 use shards::request::RequestBatch;
 
 use super::state::State;
@@ -169,9 +169,18 @@ impl State {
         self.outputs.frames = frames;
     }
 
+    /// Keeps the engine informed of what waits on a lane that was just written to.
+    pub fn note_written(&mut self, to: Address, lane: Lane) {
+        if lane == Lane::Bulk
+            && let Some(bytes) = self.peers.tell_bulk(to)
+        {
+            self.step(Input::BulkWaits { to, bytes });
+        }
+    }
+
     /// Sends a frame to another node.
     pub fn send_to_peer(&mut self, frame: OutFrame, follow_ups: &mut FollowUps) {
-        let (to, length) = (frame.to, frame.bytes.len() + frame.tail.len());
+        let (to, lane, length) = (frame.to, frame.lane, frame.bytes.len() + frame.tail.len());
         match self.peers.send(frame) {
             Sent::Accepted(bytes, pending) => {
                 self.counters.peer_frames_out += 1;
@@ -180,6 +189,7 @@ impl State {
                     self.outputs.recycle(bytes);
                 }
                 follow_ups.pending_links.extend(pending);
+                self.note_written(to, lane);
             }
             Sent::Dropped => self.counters.peer_frames_dropped += 1,
             Sent::Broken(reason) => {

@@ -25,6 +25,7 @@ pub mod lives;
 pub mod long_frame;
 pub mod outbound;
 pub mod reader;
+mod stride;
 pub mod writer;
 
 #[cfg(test)]
@@ -320,6 +321,11 @@ impl Peers {
     /// Writes on where a lane has something waiting. Buffers that are free again go to `recycle`.
     pub fn write_on(&mut self, pending: Pending, recycle: impl FnMut(Vec<u8>)) -> Option<Written> {
         Some(self.writer(pending)?.write_on(recycle))
+    }
+
+    /// About how many bytes wait on the bulk lane to `to`, if that is news.
+    pub fn tell_bulk(&mut self, to: Address) -> Option<usize> {
+        self.links.get_mut(&to)?.standing.as_mut()?.bulk.as_mut()?.tell_waiting()
     }
 
     /// The stream of a lane, to wait for room on.

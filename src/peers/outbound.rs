@@ -18,11 +18,12 @@ use shards::ids::Address;
 
 use super::inbound::MEETING_DEADLINE;
 use super::reader::read_turn_lane;
-use super::writer::Written;
+use super::stride::Stride;
+use super::writer::{PIECE_BYTES_MAX, Written};
 use super::{Need, Pending, SILENCE_DEADLINE, address};
 use crate::core_loop::{Handshakes, Party, Shared, Signal};
 use crate::net::protection;
-use crate::net::runtime::{spawn, yield_now};
+use crate::net::runtime::spawn;
 use crate::net::stream::{Stream, Transfer, Transport, received};
 use crate::net::timers::{sleep, with_deadline};
 use crate::startup;
@@ -183,8 +184,10 @@ pub async fn attend(shared: Rc<Shared>, pending: Pending) {
 
 async fn write_on(shared: &Rc<Shared>, pending: Pending) -> Result<(), &'static str> {
     let mut needs_room = pending.need == Need::Room;
+    let mut stride = Stride::default();
     loop {
         if needs_room {
+            stride.end();
             let Some(stream) = shared.state.borrow_mut().peers.stream(pending) else {
                 return Ok(());
             };
@@ -194,11 +197,13 @@ async fn write_on(shared: &Rc<Shared>, pending: Pending) -> Result<(), &'static 
                 None => return Err("the peer took nothing for too long"),
             }
         } else {
-            yield_now().await;
+            stride.pause(PIECE_BYTES_MAX).await;
         }
         let written = shared.within_turn(|state| {
             let outputs = &mut state.outputs;
-            state.peers.write_on(pending, |bytes| outputs.recycle(bytes))
+            let written = state.peers.write_on(pending, |bytes| outputs.recycle(bytes));
+            state.note_written(pending.to, pending.lane);
+            written
         });
         match written {
             Some(Written::NeedsRoom) => needs_room = true,

@@ -14,10 +14,10 @@ use shards::contract::Input as EngineInput;
 use shards::ids::Address;
 
 use super::long_frame::LongFrame;
+use super::stride::Stride;
 use crate::control::messages::CoreCounters;
 use crate::core_loop::Shared;
-use crate::net::input::{Input, Received};
-use crate::net::runtime::yield_now;
+use crate::net::input::{Input, Received, SCRATCH_BYTES};
 use crate::net::stream::{Stream, Transfer};
 
 /// Why nothing more is received from a connection.
@@ -51,6 +51,7 @@ pub async fn read_bulk_lane(shared: &Shared, from: Address, stream: &Rc<Stream>)
 async fn receive_frames(shared: &Shared, from: Address, stream: &Rc<Stream>) -> End {
     stream.make_urgent();
     let mut reader = Reader { from, input: Input::default(), long: None };
+    let mut stride = Stride::default();
     loop {
         let is_heard = shared.state.borrow().peers.listens_to(from, stream);
         let received = match reader.long {
@@ -59,8 +60,11 @@ async fn receive_frames(shared: &Shared, from: Address, stream: &Rc<Stream>) -> 
             Some(_) => reader.receive_long(shared, stream),
         };
         match received {
-            Ok(true) => yield_now().await,
-            Ok(false) => stream.readable().await,
+            Ok(true) => stride.pause(SCRATCH_BYTES).await,
+            Ok(false) => {
+                stride.end();
+                stream.readable().await;
+            }
             Err(end) => {
                 if let End::NoFrame(error) = &end {
                     tracing::warn!(peer = %from, %error, "a peer sent what is no frame");
@@ -142,8 +146,7 @@ impl Reader {
     }
 }
 
-/// Counts what came. Returns whether more may wait, which the others on this core get their turn
-/// before.
+/// Counts what came. Returns whether more may wait.
 fn note_received(counters: &mut CoreCounters, received: Received) -> Result<bool, End> {
     match received.transfer {
         Transfer::Bytes(count) => {

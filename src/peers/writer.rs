@@ -1,9 +1,9 @@
 //! The sending side of one connection between nodes: frames go out at once, and wait in a bounded
 //! queue when the socket has no room, or when they are long.
 //!
-//! A long frame leaves in pieces, with other tasks in between: the kernel copies what it is given,
-//! and on loopback takes it to the other end as well, before it returns. The buffers of a long
-//! frame become part of the queue; short ones are copied behind each other.
+//! A long frame leaves in pieces, so that other tasks can run in between: the kernel copies what it
+//! is given, and on loopback takes it to the other end as well, before it returns. The buffers of a
+//! long frame become part of the queue; short ones are copied behind each other.
 //!
 //! A frame that would exceed the queue breaks the connection, because the receiver could not make
 //! sense of a gap. The engine takes part of what it sent for lost then, which it must be able to
@@ -20,11 +20,13 @@ use bytes::Bytes;
 use crate::net::stream::{Stream, Transfer, Transport};
 
 /// Bytes that may wait for a socket that has no room. Who sends has limits of his own: the engine
-/// a window for each follower, and 64 MiB for forwarded requests; the core that asks sees to it
-/// that replies do not come to more.
-pub const WAITING_BYTES_MAX: usize = 256 << 20;
-/// Bytes handed to the kernel before others on this core get their turn.
-const PIECE_BYTES_MAX: usize = 128 << 10;
+/// a window for each follower, and 64 MiB for forwarded requests. The core that asks sees to it
+/// that parts of values do not come to more, and other long replies are refused before they do.
+pub const WAITING_BYTES_MAX: usize = 320 << 20;
+/// What waits is told in steps of so many bytes.
+const TOLD_STEP_BYTES: usize = 1 << 20;
+/// Bytes handed to the kernel at a time.
+pub const PIECE_BYTES_MAX: usize = 128 << 10;
 /// Frames of which less waits are copied behind each other, into buffers of this size.
 const GATHERED_BYTES_MAX: usize = 64 << 10;
 
@@ -35,7 +37,7 @@ pub enum Written {
     Sent,
     /// Some of it waits, and somebody already sees to it.
     Queued,
-    /// Some of it waits for others on this core: the caller lets them run, and calls
+    /// Some of it waits for others on this core: the caller lets them run if it is time, and calls
     /// [`Writer::write_on`].
     NeedsTurn,
     /// Some of it waits: the caller waits for room and calls [`Writer::write_on`].
@@ -79,6 +81,7 @@ pub struct Writer {
     stream: Option<Rc<Stream>>,
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
+    told_bytes: usize,
     /// Whether somebody waits for room, for others to run, or for a connection.
     attended: bool,
 }
@@ -91,7 +94,13 @@ impl Writer {
 
     /// Keeps what is written until there is a connection.
     pub fn unconnected() -> Self {
-        Writer { stream: None, waiting: VecDeque::new(), waiting_bytes: 0, attended: false }
+        Writer {
+            stream: None,
+            waiting: VecDeque::new(),
+            waiting_bytes: 0,
+            told_bytes: 0,
+            attended: false,
+        }
     }
 
     /// Takes the connection; who opened it calls [`write_on`](Self::write_on) next.
@@ -102,6 +111,12 @@ impl Writer {
     /// The connection.
     pub fn stream(&self) -> Option<&Rc<Stream>> {
         self.stream.as_ref()
+    }
+
+    /// About how many bytes wait, if that is not what it has said last.
+    pub fn tell_waiting(&mut self) -> Option<usize> {
+        let bytes = self.waiting_bytes / TOLD_STEP_BYTES * TOLD_STEP_BYTES;
+        (std::mem::replace(&mut self.told_bytes, bytes) != bytes).then_some(bytes)
     }
 
     /// Ends the connection, which wakes whoever waits on it.

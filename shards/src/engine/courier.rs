@@ -50,7 +50,7 @@ pub(super) struct Courier<'a> {
 pub(super) type Refusals = std::collections::BTreeMap<(ShardId, Address), u64>;
 
 impl Courier<'_> {
-    /// Hands an outcome to its origin, or says why not if the turn has no room for its value.
+    /// Hands an outcome to its origin, or says why not if the turn or the link has no room for it.
     pub fn deliver(
         &mut self,
         shard: ShardId,
@@ -69,7 +69,11 @@ impl Courier<'_> {
                 self.work.note_looked_at(outcome.number);
             }
         }
-        if let Err(status) = self.work.take_value(value_len, operation) {
+        let waiting_bytes = || match origin {
+            Origin::Local(_) => 0,
+            Origin::Remote { to, .. } => self.outbox.waiting_before_reply(to, value_len),
+        };
+        if let Err(status) = self.work.take_value(value_len, operation, waiting_bytes) {
             return self.fail(shard, view, &[origin], status);
         }
         match origin {

@@ -33,6 +33,8 @@ pub struct Held {
     pub unwritten: usize,
     /// Raft messages that wait for the log.
     pub unsent: usize,
+    /// Bytes that are said to wait on the bulk lanes of links.
+    pub bulk_bytes: usize,
     /// Snapshots on their way from or to other replicas.
     pub transfers: usize,
 }
@@ -53,6 +55,7 @@ impl Core {
             routed_bytes: self.router.held_bytes(),
             unwritten_bytes: self.journal.unwritten_bytes(),
             unwritten: self.journal.waiting(),
+            bulk_bytes: self.outbox.waiting_bytes(),
             transfers: self.transfers.len(),
             ..Held::default()
         };

@@ -3,6 +3,8 @@
 //! Messages for a node whose link is down are dropped here, before anything is encoded: Raft and
 //! the request router both repeat what matters. Sibling cores are always reachable.
 
+use std::collections::BTreeMap;
+
 use super::frames::FrameBuilder;
 use crate::contract::{Lane, OutFrame, Outputs};
 use crate::ids::{Address, CoreIndex, NodeId, ShardId};
@@ -24,6 +26,8 @@ pub struct Outbox {
     closed: Vec<OutFrame>,
     /// Links that are up, sorted.
     links: Vec<Address>,
+    /// Bytes of earlier turns that wait on bulk lanes, where any do.
+    waiting: BTreeMap<Address, usize>,
     /// Bytes from which on requests and replies are long.
     long_bytes_min: usize,
 }
@@ -41,6 +45,7 @@ impl Outbox {
             idle: Vec::new(),
             closed: Vec::new(),
             links: Vec::new(),
+            waiting: BTreeMap::new(),
             long_bytes_min,
         }
     }
@@ -67,6 +72,26 @@ impl Outbox {
         }
         self.frames.retain(|((address, _), _)| *address != to);
         self.closed.retain(|frame| frame.to != to);
+        self.waiting.remove(&to);
+    }
+
+    /// Notes how many bytes wait on the bulk lane to `to`.
+    pub fn note_waiting(&mut self, to: Address, bytes: usize) {
+        match bytes {
+            0 => self.waiting.remove(&to),
+            _ => self.waiting.insert(to, bytes),
+        };
+    }
+
+    /// How many do on all of them.
+    pub fn waiting_bytes(&self) -> usize {
+        self.waiting.values().sum()
+    }
+
+    /// Behind how many bytes of earlier turns an outcome would wait, as far as is known.
+    pub fn waiting_before_reply(&self, to: Address, value_len: usize) -> usize {
+        let waiting = self.waiting.get(&to).copied();
+        waiting.filter(|_| self.reply_lane(to, value_len) == Lane::Bulk).unwrap_or(0)
     }
 
     /// Addresses of all links that are up.
@@ -120,15 +145,18 @@ impl Outbox {
     }
 
     /// The frame for an outcome that `to` waits for, with a value of so many bytes, unless that
-    /// cannot be reached; then the link ends for it as well, and it waits no longer. Outcomes need
-    /// no order: where they fill more than a frame, they do not hold up the rest either.
+    /// cannot be reached; then the link ends for it as well, and it waits no longer.
     pub fn reply_frame(&mut self, to: Address, value_len: usize) -> Option<&mut FrameBuilder> {
-        let key = (to, Lane::Turn);
-        let lane = match self.frames.binary_search_by_key(&key, |(key, _)| *key) {
+        self.frame(to, self.reply_lane(to, value_len))
+    }
+
+    /// Outcomes need no order: where they fill more than a frame, they do not hold up the rest.
+    #[inline]
+    fn reply_lane(&self, to: Address, value_len: usize) -> Lane {
+        match self.frames.binary_search_by_key(&(to, Lane::Turn), |(key, _)| *key) {
             Ok(place) if self.frames[place].1.is_full() => self.lane(to, usize::MAX),
             _ => self.lane(to, value_len),
-        };
-        self.frame(to, lane)
+        }
     }
 
     /// The frames for all other cores of this node.

@@ -291,6 +291,46 @@ fn answers_of_turn(engine: &mut Core, now: Now) -> [usize; 2] {
 }
 
 #[test]
+fn a_long_answer_is_refused_before_it_would_break_its_link_and_all_others_are_given() {
+    let (mut engine, now) = lone_leader();
+    let [full, free] = [2, 3].map(|node| Address { node: NodeId(node), core: CoreIndex(0) });
+    let (long, short) = (vec![1; LONG_BYTES_MIN], [1; 1_000]);
+    let mut batch = 0;
+    let mut ask = |inputs: Vec<Input<'_>>, from, command: &Command<'_>| {
+        let (mut frame, mut encoded) = (FrameBuilder::default(), Vec::new());
+        command.encode(&mut encoded);
+        batch += 1;
+        let header = RequestsHeader { shard: ShardId(0), batch, oldest: batch };
+        frame.requests(header, std::iter::once((RequestFlags::new(false), &encoded[..])));
+        let ((bytes, _), mut outputs) = (frame.take(Vec::new()), Outputs::default());
+        inputs.into_iter().for_each(|input| engine.step(now, input, &mut outputs));
+        engine.step(now, Input::Frame { from, bytes: &bytes }, &mut outputs);
+        engine.step(now, Input::EndOfTurn, &mut outputs);
+        let mut messages = outputs.frames.iter().flat_map(|frame| Messages::new(&frame.bytes));
+        let status = messages.find_map(|message| match message {
+            Ok(Message::Replies(_, mut items)) => Some(items.next_reply()?.ok()?.status),
+            _ => None,
+        });
+        status.expect("an answer")
+    };
+    let up = |to| Input::LinkUp { to, cores: 1 };
+    let waiting = |mebibytes: usize| vec![Input::BulkWaits { to: full, bytes: mebibytes << 20 }];
+    let read = Command { key: b"key", operation: Operation::Get { peek: true } };
+    let (condition, expiry) = (SetCondition::Always, Expiry::Never);
+    let operation = Operation::Set { value: &long, flags: 0, condition, expiry, return_old: true };
+    let swap = Command { operation, ..read };
+    assert_eq!(ask(vec![up(full), up(free)], free, &set(&short, expiry)), Status::Ok);
+    assert_eq!(ask(waiting(300), full, &read), Status::Ok, "it takes the other lane");
+    assert_eq!(ask(vec![], full, &set(&long, expiry)), Status::Ok);
+    assert_eq!(ask(vec![], full, &swap), Status::AnswersTooLong);
+    assert_eq!(ask(waiting(255), full, &read), Status::Ok);
+    assert_eq!(ask(waiting(256), full, &read), Status::Overloaded);
+    assert_eq!(ask(vec![], full, &swap), Status::Ok);
+    assert_eq!(ask(vec![], free, &read), Status::Ok);
+    assert_eq!(ask(vec![Input::LinkDown { to: full }, up(full)], full, &read), Status::Ok);
+}
+
+#[test]
 fn a_shard_that_always_has_more_to_apply_than_a_turn_does_keeps_no_other_from_it() {
     let (mut engine, now) = lone_leader_of(2);
     let write = set(b"value", Expiry::Never);

@@ -21,9 +21,9 @@
 //! Followers that have gathered entries which nobody waits for (`replica/backlog.rs`) share one
 //! *spare part* of each turn, so that they do not all apply in the same.
 //!
-//! Two things are refused rather than held back: more values than a turn can hand out, and
-//! transactions that only read, once these have looked at as much. A short request can ask for the
-//! same megabyte a hundred thousand times.
+//! Two things are refused rather than held back: more values than a turn can hand out or their link
+//! can hold, and transactions that only read, once these have looked at as much. A short request
+//! can ask for the same megabyte a hundred thousand times.
 
 use std::collections::VecDeque;
 
@@ -54,8 +54,12 @@ const ELEMENT_BYTES_PER_UNIT: u64 = 128;
 const REMOVAL_INTERVAL: Nanos = Nanos(4_000_000);
 /// Bytes of values that a turn hands out whole to reads, twice what one connection may be owed,
 const READ_BYTES_PER_TURN: usize = 128 << 20;
-/// and to writes, which have run by then. A link takes a little more before it is given up.
+/// and to writes, which have run by then.
 const VALUE_BYTES_PER_TURN: usize = 192 << 20;
+/// The same together with what still waits on their link, for reads,
+const READ_BYTES_PER_LINK: usize = 256 << 20;
+/// and for writes. A link takes a little more before it is given up.
+const VALUE_BYTES_PER_LINK: usize = 288 << 20;
 /// Bytes that transactions which only read look at in a turn before the next ones are refused. Not
 /// all can be left for another turn: stale ones, for instance, and those that an entry bars.
 const LOOKED_AT_BYTES_PER_TURN: u64 = 128 << 20;
@@ -158,26 +162,33 @@ impl Work {
             >= ANSWER_UNITS_PER_TURN.max(self.others_answer_units + ANSWER_UNITS_PER_SHARD)
     }
 
-    /// Counts a value of so many bytes with which `operation` is to be answered.
+    /// Counts a value of so many bytes with which `operation` is to be answered, behind what is
+    /// waiting on its link.
     ///
     /// # Errors
-    /// What it ends with instead, if the turn has no room.
+    /// What it ends with instead, if there is no room.
     #[inline]
-    pub fn take_value(&mut self, bytes: usize, operation: &Operation<'_>) -> Result<(), Status> {
-        let (bytes_max, refusal) = match operation {
+    pub fn take_value(
+        &mut self,
+        bytes: usize,
+        operation: &Operation<'_>,
+        waiting_bytes: impl FnOnce() -> usize,
+    ) -> Result<(), Status> {
+        let (turn_bytes_max, link_bytes_max, refusal) = match operation {
             _ if bytes < COUNTED_BYTES_MIN => return Ok(()),
             // All who wait for a stream ask at once.
             Operation::Get { .. } | Operation::Ask { .. } | Operation::ReadTransaction { .. } => {
-                (READ_BYTES_PER_TURN, Status::Overloaded)
+                (READ_BYTES_PER_TURN, READ_BYTES_PER_LINK, Status::Overloaded)
             }
             // Who asks for parts of values limits that by himself.
             _ if operation.is_read() => return Ok(()),
-            _ => (VALUE_BYTES_PER_TURN, Status::AnswersTooLong),
+            _ => (VALUE_BYTES_PER_TURN, VALUE_BYTES_PER_LINK, Status::AnswersTooLong),
         };
-        if self.value_bytes + bytes > bytes_max {
+        let turn_bytes = self.value_bytes + bytes;
+        if turn_bytes > turn_bytes_max || turn_bytes + waiting_bytes() > link_bytes_max {
             return Err(refusal);
         }
-        self.value_bytes += bytes;
+        self.value_bytes = turn_bytes;
         Ok(())
     }
 
@@ -263,15 +274,18 @@ mod tests {
     fn writes_parts_and_short_values_are_answered_where_whole_values_have_no_room() {
         let mut work = Work::new(3);
         let (whole, write) = (Operation::Get { peek: true }, Operation::Flush);
-        assert_eq!(work.take_value(READ_BYTES_PER_TURN, &whole), Ok(()));
-        assert_eq!(work.take_value(COUNTED_BYTES_MIN, &whole), Err(Status::Overloaded));
+        assert_eq!(work.take_value(READ_BYTES_PER_TURN, &whole, || 0), Ok(()));
+        assert_eq!(work.take_value(COUNTED_BYTES_MIN, &whole, || 0), Err(Status::Overloaded));
         let entries = Operation::Ask { call: b"", peek: true };
-        assert_eq!(work.take_value(COUNTED_BYTES_MIN, &entries), Err(Status::Overloaded));
-        assert_eq!(work.take_value(VALUE_BYTES_PER_TURN - READ_BYTES_PER_TURN, &write), Ok(()));
-        assert_eq!(work.take_value(COUNTED_BYTES_MIN, &write), Err(Status::AnswersTooLong));
-        assert_eq!(work.take_value(COUNTED_BYTES_MIN - 1, &whole), Ok(()));
+        assert_eq!(work.take_value(COUNTED_BYTES_MIN, &entries, || 0), Err(Status::Overloaded));
+        assert_eq!(
+            work.take_value(VALUE_BYTES_PER_TURN - READ_BYTES_PER_TURN, &write, || 0),
+            Ok(())
+        );
+        assert_eq!(work.take_value(COUNTED_BYTES_MIN, &write, || 0), Err(Status::AnswersTooLong));
+        assert_eq!(work.take_value(COUNTED_BYTES_MIN - 1, &whole, || 0), Ok(()));
         let start = Operation::GetStart { halvings: 0, peek: true };
-        assert_eq!(work.take_value(1 << 20, &start), Ok(()));
+        assert_eq!(work.take_value(1 << 20, &start, || 0), Ok(()));
     }
 
     #[test]

@@ -7,15 +7,17 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use proto::peer::{Acceptance, Endpoint, Hello, HelloReply, Parsed, PeerError};
-use shards::contract::Lane;
+use shards::contract::{Lane, OutFrame};
 use shards::engine::frames::FrameBuilder;
 use shards::ids::{Address, CoreIndex, NodeId};
 
 use super::{DEADLINE, PEER_PORT, Plan, TestNode, bulk, connect, exchange, get, set, wait_until};
+use crate::core_loop::turn::FollowUps;
 use crate::net::runtime::on_an_executor;
 use crate::net::stream::{Stream, socket_pair};
-use crate::peers::Peers;
+use crate::peers::outbound::attend;
 use crate::peers::reader::read_turn_lane;
+use crate::peers::{Need, Peers, Pending};
 
 fn three_nodes(cores: u16) -> (Plan, Vec<Option<TestNode>>) {
     let plan = Plan { nodes: 3, cores, ..Plan::single() };
@@ -340,6 +342,34 @@ fn a_peer_is_heard_before_a_crowd_of_clients_that_were_ready_earlier() {
         }
         look_and_read();
         assert_eq!(shared.state.borrow().counters.peer_frames_in, 1);
+    });
+}
+
+#[test]
+fn the_engine_knows_how_much_bulk_waits_until_it_has_left() {
+    const BYTES: usize = 3 << 20;
+    on_an_executor(|| async {
+        let shared = Plan { nodes: 2, ..Plan::single() }.assemble().shared;
+        let to = Address { node: NodeId(2), core: CoreIndex(0) };
+        shared.state.borrow_mut().note_cores(to.node, 1);
+        let [(turn, _far), (bulk, mut far)] = [(); 2].map(|()| {
+            let (near, far) = socket_pair();
+            (Rc::new(Stream::new(near.into(), &shared.sockets).expect("a stream")), far)
+        });
+        let (serial, lane) = (shared.link_up(to, &turn, 1, 100), Lane::Bulk);
+        let frame = OutFrame { to, lane, bytes: vec![7; BYTES], tail: Default::default() };
+        shared.state.borrow_mut().send_to_peer(frame, &mut FollowUps::default());
+        let known_bytes = || shared.state.borrow().engine.held().bulk_bytes;
+        assert_eq!(known_bytes(), BYTES);
+        shared.state.borrow_mut().peers.set_bulk(to, serial, bulk).expect("the link is up");
+        far.set_nonblocking(true).expect("non-blocking");
+        let pending = Pending { to, serial, lane, need: Need::Turn };
+        let mut writing = std::pin::pin!(attend(shared.clone(), pending));
+        while writing.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
+            _ = std::io::copy(&mut far, &mut std::io::sink());
+            shared.sockets.look(Duration::ZERO);
+        }
+        assert!(known_bytes() == 0 && shared.state.borrow().peers.is_linked(to.node));
     });
 }
 
