@@ -75,4 +75,22 @@ mod tests {
         });
         assert_eq!(lets_others_run, [true, false, false, true]);
     }
+
+    #[test]
+    fn the_stride_of_one_link_does_not_lengthen_that_of_another() {
+        const STRIDE_NS: u64 = STRIDE_BYTES_MAX * NANOS_PER_BYTE;
+        let (mut stride, mut context) = (Stride::default(), Context::from_waker(Waker::noop()));
+        let before = clock::monotonic();
+        {
+            let mut pause = std::pin::pin!(stride.pause(1));
+            assert!(pause.as_mut().poll(&mut context).is_pending());
+            let began = clock::monotonic();
+            while clock::monotonic().0 < began.0 + STRIDE_NS {}
+            Stride { left_bytes: 0, began: Some(began) }.end();
+            assert!(pause.poll(&mut context).is_ready());
+        }
+        // It holds however slow the machine is.
+        let rest_ns = clock::monotonic().0 - before.0 - STRIDE_NS;
+        assert!(stride.left_bytes as u64 * NANOS_PER_BYTE <= rest_ns);
+    }
 }

@@ -3,7 +3,7 @@
 //! The time of a request runs from when it is taken, and a thousand ZADDs of a thousand members are
 //! seconds of work. Who loads a collection wants to be held back, and not refused. So such writes
 //! need room in a [`Window`], and what follows them stays on the socket until there is some. It
-//! goes by their times: a member takes fifty times as long in a long collection as in a new one,
+//! goes by their times: a member takes much longer in a long collection than in a new one,
 //! and nobody knows here how many others load the same shard (ADR 64).
 //!
 //! It does not hold up a connection that has none of them under way, however much the next one is.
