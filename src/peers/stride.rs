@@ -49,9 +49,16 @@ impl Stride {
     /// Has to be called before anything else is waited for.
     #[inline]
     pub fn end(&mut self) {
-        if let Some(began) = std::mem::take(self).began {
+        self.left_bytes = 0;
+        if let Some(began) = self.began.take() {
             STRIDES_NS.set(STRIDES_NS.get() + (clock::monotonic().0 - began.0));
         }
+    }
+}
+
+impl Drop for Stride {
+    fn drop(&mut self) {
+        self.end();
     }
 }
 
@@ -86,7 +93,7 @@ mod tests {
             assert!(pause.as_mut().poll(&mut context).is_pending());
             let began = clock::monotonic();
             while clock::monotonic().0 < began.0 + STRIDE_NS {}
-            Stride { left_bytes: 0, began: Some(began) }.end();
+            drop(Stride { left_bytes: 0, began: Some(began) });
             assert!(pause.poll(&mut context).is_ready());
         }
         // It holds however slow the machine is.
