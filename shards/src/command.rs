@@ -488,6 +488,17 @@ impl<'a> Command<'a> {
         out.extend_from_slice(self.value());
     }
 
+    /// Makes a `Get` of an encoded `GetStart`. Returns whether it was one.
+    pub(crate) fn read_whole(encoded: &mut [u8]) -> bool {
+        match encoded {
+            [GET, modifiers, ..] if *modifiers & START != 0 => {
+                *modifiers &= !(START | HALVINGS_MAX << HALVINGS_SHIFT);
+                true
+            }
+            _ => false,
+        }
+    }
+
     /// Those of key and value, where the header has them.
     #[inline(always)]
     fn lengths(&self) -> u64 {

@@ -213,6 +213,17 @@ impl RequestBatch {
         None
     }
 
+    /// Lets the request at `position` ask for all of its value, if it has this `token` and asks for
+    /// the start. Returns whether that was so.
+    pub fn read_whole(&mut self, position: usize, token: Token) -> bool {
+        match self.requests.get(position).filter(|request| request.token == token) {
+            Some(&Request { place: Place::Shared { start, end }, .. }) => {
+                Command::read_whole(&mut self.bytes[start as usize..end as usize])
+            }
+            _ => false,
+        }
+    }
+
     /// Takes back those requests behind the first `length` that `is_meant` holds for, and returns
     /// whose replies those would have been. Their bytes go with the batch.
     pub fn take_back(&mut self, length: usize, is_meant: impl Fn(Token) -> bool) -> Vec<Token> {

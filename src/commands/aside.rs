@@ -37,8 +37,10 @@ impl Aside {
         let nowhere = SocketAddr::from(([0, 0, 0, 0], 0));
         // Who leads what was asked before, and matters again when the whole is sent.
         let port = PortKind::AnyCore;
+        let mut connection = Connection::new(0, port, nowhere, ClientSlot::NOBODY, Rc::default());
+        connection.replies.keep_all_strings();
         Aside {
-            connection: Connection::new(0, port, nowhere, ClientSlot::NOBODY, Rc::default()),
+            connection,
             settings: RespSettings { version, is_aside: true, ..RespSettings::default() },
             parser: RequestParser::default(),
             asked: RequestBatch::default(),

@@ -49,7 +49,7 @@ use shards::request::ReadFrom;
 use crate::cluster_map::{ClusterMap, Ownership};
 use crate::commands::authentication::admits_plain;
 use crate::session::replies::{Aggregate, ReplyContext};
-use crate::session::{Connection, PortKind, SessionContext};
+use crate::session::{Company, Connection, PortKind, SessionContext};
 pub use arrivals::Arrivals;
 use expiration::expiry;
 pub use features::Features;
@@ -287,6 +287,29 @@ pub fn dispatch(
         // gone to the engine above.
         _ => replies.answer(buffers, |out| echo.ok(out, 0)),
     }
+}
+
+/// Whether `request` has to wait for those before it, since it writes what too many of them read.
+/// Then it is to be given again when input is wanted.
+#[inline]
+pub fn must_wait(
+    request: &Request<'_>,
+    connection: &mut Connection,
+    value_bytes_max: usize,
+) -> bool {
+    let key = match request.command {
+        Command::Store { key, .. }
+        | Command::Extend { key, .. }
+        | Command::Delete { key }
+        | Command::Count { key, .. }
+        | Command::Touch { key, .. }
+        | Command::GetAndTouch { key, .. } => key,
+        Command::Flush { .. } => b"",
+        _ => return false,
+    };
+    let room = connection.replies.room_for_followed(value_bytes_max);
+    let has_room = room.is_none_or(|room| connection.replies.room_behind(room, key).is_some());
+    connection.must_wait(if has_room { Company::All } else { Company::Nothing })
 }
 
 /// Whether a command is carried out before the client has shown a password.

@@ -48,7 +48,7 @@ use shards::request::ReadFrom;
 
 use crate::cluster_map::{Member, Ownership};
 use crate::session::context::SessionContext;
-use crate::session::replies::{Aggregate, ReplyContext};
+use crate::session::replies::{Aggregate, ReplyContext, ReplyQueue};
 use crate::session::resp::{NextCommand, ReplyMode, RespSettings};
 use crate::session::{Company, Connection, PortKind};
 
@@ -101,6 +101,14 @@ pub fn execute(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>) -> E
     if execution.connection.must_wait(company) {
         return Executed::Barred;
     }
+    let value_bytes_max = execution.context.facts.value_bytes_max;
+    if let Some(spec) = spec.filter(|spec| !spec.flags.has(table::READ))
+        && let Some(room) = execution.connection.replies.room_for_followed(value_bytes_max)
+        && follows_too_many(execution, room, spec, arguments)
+        && execution.connection.must_wait(Company::Nothing)
+    {
+        return Executed::Barred;
+    }
     execute_now(execution, spec, arguments);
     Executed::Done(spec.map(|spec| spec.name))
 }
@@ -119,6 +127,36 @@ fn execute_now(
         NextCommand::RunSilently => run_silently(execution, spec, arguments),
         NextCommand::Queue => transactions::queue(execution, spec, arguments),
         NextCommand::Listen => pubsub::run_while_listening(execution, spec, arguments),
+    }
+}
+
+/// Whether a command would write what more reads before it are about than there is `room` for.
+fn follows_too_many(
+    execution: &mut Execution<'_, '_>,
+    room: usize,
+    spec: &CommandSpec,
+    arguments: Arguments<'_>,
+) -> bool {
+    let connection = &mut *execution.connection;
+    match execution.settings.next_command {
+        NextCommand::Queue => {
+            spec.name == "exec" && transactions::room_behind(connection, room).is_none()
+        }
+        _ => room_behind(&mut connection.replies, room, spec, arguments).is_none(),
+    }
+}
+
+/// As [`ReplyQueue::room_behind`], for all keys of a command if it writes.
+fn room_behind(
+    replies: &mut ReplyQueue,
+    room: usize,
+    spec: &CommandSpec,
+    arguments: Arguments<'_>,
+) -> Option<usize> {
+    match spec.group {
+        _ if !spec.flags.has(table::WRITE) => Some(room),
+        table::Group::Server => replies.room_behind(room, b""),
+        _ => spec.keys.of(arguments).try_fold(room, |room, key| replies.room_behind(room, key)),
     }
 }
 

@@ -31,7 +31,7 @@ use shards::transaction::{TRANSACTION_BYTES_MAX, TRANSACTION_COMMANDS_MAX};
 use crate::commands::render::Shape;
 use crate::commands::scripts::rounds::Program;
 use crate::commands::table::{ALONE, CommandSpec, Group, MOVABLE_KEYS, ONE_SLOT, SCRIPTED, TAKES};
-use crate::commands::{Execution, describe, errors, resolve, run, scripts};
+use crate::commands::{Execution, describe, errors, resolve, run, scripts, table};
 use crate::session::context::{BufferPool, SessionContext};
 use crate::session::errand::Errand;
 use crate::session::replies::ReplyQueue;
@@ -140,6 +140,21 @@ pub(super) fn company(connection: &Connection, spec: Option<&'static CommandSpec
         Some("exec" | "reset" | "quit") => Company::Requests,
         _ => Company::All,
     }
+}
+
+/// As [`ReplyQueue::room_behind`], for what the queued commands write.
+#[cold]
+pub(super) fn room_behind(connection: &mut Connection, mut room: usize) -> Option<usize> {
+    let mut queued = connection.transaction.as_ref().map_or(&[][..], |open| &open.queued);
+    let mut parser = RequestParser::default();
+    while let Ok(Parsed::Request { consumed }) = parser.parse(queued, usize::MAX) {
+        let arguments = parser.arguments(queued);
+        if let Some(spec) = table::find(arguments.at(0)) {
+            room = super::room_behind(&mut connection.replies, room, spec, arguments)?;
+        }
+        queued = &queued[consumed..];
+    }
+    Some(room)
 }
 
 /// Notes that a request was refused, which ends the hopes of a transaction it was meant for.

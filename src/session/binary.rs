@@ -68,6 +68,9 @@ impl BinaryState {
                     break needed - rest.len();
                 }
                 Ok(ParsedRequest::Request { request, length }) => {
+                    if binary::must_wait(&request, connection, value_bytes_max) {
+                        break 0;
+                    }
                     commands += 1;
                     last_command = Some(binary::name(&request.command));
                     let packet = &rest[..length];

@@ -14,11 +14,12 @@
 //! - A failed part makes the whole request fail: *unknown* beats *not done* beats *done*; and a
 //!   write that is done in part and not done in part is *unknown*, never *not done*.
 //! - Output and stash together never exceed [`OUTPUT_BYTES_MAX`] by more than one reply; beyond it
-//!   reads of many keys are refused, and long answers about collections before that. If that is not
+//!   reads of many keys are refused, and of long strings and collections before that. If that is not
 //!   enough, the queue is *overflowed*, forgets everything, and the connection has to be closed.
 
 mod chains;
 mod core_reads;
+mod followed_reads;
 mod labor;
 mod long_reads;
 mod order;
@@ -43,8 +44,9 @@ use crate::session::context::BufferPool;
 use chains::Chains;
 pub use core_reads::CoreReads;
 use core_reads::Share;
+use followed_reads::PartialRead;
 use labor::{Labor, elements_of};
-use long_reads::{LongReads, PartialRead};
+use long_reads::LongReads;
 #[cfg(test)]
 pub use order::CHAINED_READS_MAX;
 use order::Order;
@@ -231,6 +233,8 @@ pub struct ReplyQueue {
     /// Its part in what the connections of this core read together.
     share: Share,
     overflowed: bool,
+    /// Whether it rather overflows than refuse a string.
+    keeps_all_strings: bool,
     questions: Questions,
     labor: Labor,
     /// Who may answer the reads that are sent from now on.
@@ -271,7 +275,7 @@ impl ReplyQueue {
                 let key = command.key;
                 let operation =
                     Operation::GetStart { halvings: self.halvings(self.slots.len()), peek };
-                (key, Some(self.note_partial_read(peek)), operation)
+                (key, Some(self.note_partial_read(peek, value_bytes_max, requests)), operation)
             }
             operation => (held, None, operation),
         };
@@ -370,6 +374,12 @@ impl ReplyQueue {
             let reply = Reply { status: Status::Ok, number: 0, ..*reply };
             return self.reply(&reply, Some(&[]), buffers, requests);
         }
+        if !self.has_room_for_string(value.map_or(0, <[u8]>::len))
+            && self.slots.get(offset).is_some_and(|slot| slot.partial.is_some())
+        {
+            let refusal = Reply { status: Status::Overloaded, ..*reply };
+            return self.reply(&refusal, None, buffers, requests);
+        }
         match self.slots.get(offset).filter(|slot| slot.waiting > 0) {
             Some(slot) if slot.aggregate == Aggregate::Single => {
                 // A collection is refused, whatever there is of it.
@@ -380,8 +390,7 @@ impl ReplyQueue {
                 } else {
                     let (shard, is_write) = (slot.shard, slot.is_write);
                     if slot.question_weight > 0 {
-                        let answer = Answer::of(reply.status, answer_bytes(reply.status, value));
-                        self.questions.settle(slot.question_weight, answer, &mut self.share);
+                        self.settle_question(offset, reply, value);
                     }
                     self.labor.note_outcome(|| reply.status.class() == Class::Done);
                     self.settle(shard, is_write);
@@ -416,12 +425,14 @@ impl ReplyQueue {
         requests: &mut RequestBatch,
     ) {
         let length = value.len();
+        let has_room = self.has_room_for_string(length);
         let head = self.slots.front_mut().filter(|slot| {
             let is_whole_read = slot.partial.is_some() && reply.number <= length as u64;
             reply.token.sequence == self.head
                 && slot.waiting > 0
                 && slot.aggregate == Aggregate::Single
                 && is_whole_read
+                && has_room
                 && reply.status == Status::Ok
                 && Kind::of_flags(reply.flags).is_none()
                 && !slot.context.is_silent()
@@ -435,6 +446,7 @@ impl ReplyQueue {
                 slot.waiting = 0;
                 let (shard, is_write) = (slot.shard, slot.is_write);
                 self.settle(shard, is_write);
+                self.settle_question(0, reply, Some(&value));
                 self.output.add(value);
                 self.advance(buffers);
                 self.go_on_reading(requests);
@@ -445,6 +457,17 @@ impl ReplyQueue {
         buffers.give(value.into_buffer());
     }
 
+    /// Notes the answer to the request at `offset`, if that is one of the [`Questions`].
+    fn settle_question(&mut self, offset: usize, reply: &Reply, value: Option<&[u8]>) {
+        if let Some(slot) = self.slots.get(offset).filter(|slot| slot.question_weight > 0) {
+            // The length of a string is known also where there was no room for it.
+            let bytes =
+                slot.partial.map_or(answer_bytes(reply.status, value), |_| reply.number as usize);
+            let answer = Answer::of(reply.status, bytes);
+            self.questions.settle(slot.question_weight, answer, &mut self.share);
+        }
+    }
+
     /// Puts the outcome of an [`Aggregate::Single`] into words, in the output or for later.
     fn conclude(
         &mut self,
@@ -453,7 +476,8 @@ impl ReplyQueue {
         value: Option<&[u8]>,
         buffers: &mut BufferPool,
     ) {
-        let may_be_refused = |slot: &Slot| slot.question_weight > 0 && !slot.is_write;
+        let may_be_refused =
+            |slot: &Slot| slot.question_weight > 0 && !slot.is_write && slot.partial.is_none();
         let is_question = self.slots.get(offset).is_some_and(may_be_refused);
         let owed = if is_question { self.buffered_bytes() } else { 0 };
         let Some(slot) = self.slots.get_mut(offset) else { return };

@@ -1,6 +1,7 @@
 //! Sessions driven with bytes, against a small engine in memory that answers in shuffled order.
 
 mod fake_engine;
+mod followed_reads;
 mod limits;
 mod long_reads;
 mod long_writes;

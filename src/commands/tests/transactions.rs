@@ -237,14 +237,16 @@ fn a_transaction_that_only_reads_is_a_read() {
 }
 
 #[test]
-fn a_read_does_not_see_a_transaction_behind_it_and_is_repeated_only_for_its_own_key() {
+fn a_read_does_not_see_a_transaction_behind_it_and_comes_whole_only_for_its_own_key() {
     let mut rig = Rig::new(PortKind::AnyCore);
     rig.facts.value_bytes_max = 16 << 20;
     let long = "v".repeat(2 << 20);
     rig.request(&[b"SET", b"{k}a", long.as_bytes()]);
     rig.feed(b"GET {k}a\r\nGET {k}b\r\nMULTI\r\nGET {k}b\r\nSET {k}a new\r\nEXEC\r\n");
-    assert_eq!(rig.requests.requests().len(), 4);
+    assert_eq!(rig.requests.requests().len(), 3);
+    rig.engine.log.clear();
     let output = text(&rig.exchange(b""));
+    assert_eq!(rig.engine.log[..2], ["get", "get start"]);
     assert!(output.starts_with(&format!("${}\r\n{long}\r\n$-1\r\n+OK", long.len())));
 }
 

@@ -1,9 +1,9 @@
 //! Finds the reads of a key among a connection's requests, without a look at all of them.
 //!
-//! A write has to know of them (`long_reads`). So reads whose keys have the same hash are chained,
-//! from the newest backwards. That is done when a write comes, and not before: a connection that
-//! only reads pays with an addition for each. There are at least as many chains as slots, so a
-//! write passes by less than one other read on average, however deep the pipeline is.
+//! A write has to know of them (`followed_reads`). So reads whose keys have the same hash are
+//! chained, from the newest backwards. That is done when a write comes, and not before: a
+//! connection that only reads pays with an addition for each. There are at least as many chains as
+//! slots, so a write passes by less than one other read on average, in a pipeline of any depth.
 //!
 //! Invariant: of the reads in the ring, all but the newest `unchained` are in their chains. A chain
 //! may lead on to slots that are not of it, since numbers are used again; it leaves none out.
@@ -25,13 +25,21 @@ pub(super) struct Chains {
     newest: Box<[u32]>,
     /// Reads since the last were chained. They may have left the ring.
     unchained: u32,
+    last_read: u32,
 }
 
 impl Chains {
-    /// Notes a slot with a read that asks for the first part of a value.
+    /// Notes that the slot `sequence` has a read that asks for the first part of a value.
     #[inline]
-    pub fn note_read(&mut self) {
+    pub fn note_read(&mut self, sequence: u32) {
         self.unchained = self.unchained.saturating_add(1);
+        self.last_read = sequence;
+    }
+
+    /// The number of the last such slot, or any number if there was none.
+    #[inline]
+    pub fn last_read(&self) -> u32 {
+        self.last_read
     }
 
     /// Memory held.

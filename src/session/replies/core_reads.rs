@@ -9,9 +9,9 @@
 //! waited as long as a request may take is refused: behind a link that is slow, or a leader that
 //! does not answer, the last of a thousand would wait for minutes.
 //!
-//! What it does not limit: replies that are here and that clients do not take; values that are
-//! asked for as a whole, since their connection writes them next. For reads of many keys and of
-//! collections it only keeps the sum that [`questions`](super::questions) go by.
+//! What it does not limit: replies that are here and that clients do not take. For reads of many
+//! keys, of collections and of whole values it only keeps the sum that
+//! [`questions`](super::questions) go by.
 //!
 //! Invariants:
 //! - Who reads on holds a [`Place`], which is free again when that is dropped, however the read or

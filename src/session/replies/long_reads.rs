@@ -11,11 +11,9 @@
 //! those behind it along, as far as the rests of all come to a megabyte: one by one, each of a deep
 //! pipeline would take a trip of its own.
 //!
-//! **Order.** A read must not see what its connection writes behind it. So before a write of a key
-//! is sent, whoever still reads that key in parts asks for the value whole: the engine keeps the
-//! two in order, and what is overwritten then is on its way already. If the first part turns out to
-//! have been everything, it is the answer: it was read before the connection's later reads, and the
-//! whole behind them. Such reads are found by their `chains`.
+//! **Order.** A read that a write of its key follows asks for the value whole (`followed_reads`).
+//! If the first part turns out to have been everything, it is the answer: it was read before the
+//! connection's later reads, and the whole behind them.
 //!
 //! What it does not promise: a read that starts over, or takes the whole, sees what others wrote
 //! meanwhile, also where a later read of the same pipeline saw less.
@@ -23,24 +21,23 @@
 //! Invariants:
 //! - Only the read at the head of the queue gathers, with its company. So a connection that asks
 //!   for many long values takes the memory of one, and of the starts of the others: 36 MiB, however
-//!   many there are. Only where it writes those keys behind the reads do they all come whole.
+//!   many there are. Those that come whole for a write are limited as `questions`.
 //! - A read behind the head shares a place only until its rest has come. So no head waits for one.
 //! - A long read is forgotten when the engine has answered all it asked for, which may be after its
 //!   own reply.
 
-use std::ops::{ControlFlow, Index, IndexMut};
+use std::ops::{Index, IndexMut};
 use std::rc::Rc;
 
 use ahash::HashMap;
-use proto::limits::OUTPUT_HIGH_WATER_BYTES;
+use proto::limits::{OUTPUT_BYTES_MAX, OUTPUT_HIGH_WATER_BYTES, REQUESTS_IN_FLIGHT_MAX};
 use shards::command::{Command, HALVINGS_MAX, Operation, WHOLE_BYTES_MAX, part_len_max};
 use shards::ids::{ShardId, Version};
 use shards::reply::{Reply, Status, Token};
-use shards::request::{ReadFrom, RequestBatch};
-use shards::transaction;
+use shards::request::RequestBatch;
 
 use super::core_reads::Place;
-use super::{Aggregate, ReplyQueue, Slot};
+use super::{Aggregate, PartialRead, ReplyQueue};
 use crate::session::context::BufferPool;
 
 /// Parts of a value that are asked for at the same time: one is on its way while the other is dealt
@@ -50,17 +47,10 @@ const PARTS_UNDER_WAY_MAX: usize = 2;
 const RESTARTS_MAX: u32 = 3;
 /// Reads of which one connection gets values of up to a megabyte whole, at the same time.
 const WHOLE_READS: usize = 8;
-
-/// What a slot knows of a read that asked for the first part of a value.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct PartialRead {
-    read_from: ReadFrom,
-    peek: bool,
-    /// The slot of the read before it in its chain, if it is smaller and still there.
-    pub earlier: u32,
-    /// Whether a write has followed it. Then one has followed all earlier reads of its key.
-    is_protected: bool,
-}
+/// A string of so many bytes always has room,
+const SHORT_STRING_BYTES: usize = 512;
+/// since longer ones leave this much for the other replies of their connection.
+const RESERVED_BYTES: usize = 2 * SHORT_STRING_BYTES * REQUESTS_IN_FLIGHT_MAX;
 
 /// What was asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -181,8 +171,8 @@ impl LongRead {
     }
 }
 
-/// The long reads of a connection. Where a pipeline reads and writes a few keys, all of its reads
-/// are among them, so none is searched for.
+/// The long reads of a connection. All reads of a deep pipeline may be among them, so none is
+/// searched for.
 #[derive(Debug, Default)]
 pub(super) struct LongReads {
     reads: Vec<LongRead>,
@@ -249,80 +239,27 @@ pub(super) fn halvings(in_front: usize, whole_reads: usize) -> u8 {
 }
 
 impl ReplyQueue {
-    /// What the next slot has to know of a read that asks for the first part.
+    /// Whether a read may keep so many bytes of a string. That may be gone when it is asked for
+    /// again, so it is refused only where the connection would be closed otherwise.
     #[inline]
-    pub(super) fn note_partial_read(&mut self, peek: bool) -> PartialRead {
-        self.chains.note_read();
-        PartialRead { read_from: self.read_from, peek, earlier: 0, is_protected: false }
+    pub(super) fn has_room_for_string(&self, bytes: usize) -> bool {
+        bytes <= SHORT_STRING_BYTES
+            || self.buffered_bytes() + bytes + RESERVED_BYTES <= OUTPUT_BYTES_MAX
+            || self.keeps_all_strings
     }
 
-    /// Sees to it that reads do not see a write that is about to be sent.
-    pub(super) fn protect_reads_from(
-        &mut self,
-        shard: ShardId,
-        write: &Command<'_>,
-        requests: &mut RequestBatch,
-    ) {
-        match write.operation {
-            Operation::Transaction { commands } => {
-                for command in transaction::each(commands) {
-                    if !command.operation.is_read() {
-                        self.protect_reads_from(shard, &command, requests);
-                    }
-                }
-            }
-            Operation::Expect { .. } => {}
-            Operation::TakeOver { from, how } if how.removes => {
-                self.protect_reads(shard, write.key, requests);
-                self.protect_reads(shard, from, requests);
-            }
-            _ => self.protect_reads(shard, write.key, requests),
-        }
+    /// No string is refused from now on: its replies are parts of one, and would be too much
+    /// however often that is asked for.
+    pub fn keep_all_strings(&mut self) {
+        self.keeps_all_strings = true;
     }
 
-    /// The same for reads of `key`, or of every key if it is empty.
-    fn protect_reads(&mut self, shard: ShardId, key: &[u8], requests: &mut RequestBatch) {
-        if key.is_empty() {
-            // The whole shard, or the one key without bytes, which is as rare.
-            for offset in 0..self.slots.len() {
-                let _ = self.protect_read(offset, shard, None, requests);
-            }
-            return;
-        }
-        let mut next = self.newest_read(key);
-        while let Some(offset) = next
-            && self.protect_read(offset, shard, Some(key), requests).is_continue()
-        {
-            next = self.earlier_read(offset);
-        }
-    }
-
-    /// Breaks at a read of `key` that an earlier write has seen to.
-    fn protect_read(
-        &mut self,
-        offset: usize,
-        shard: ShardId,
-        key: Option<&[u8]>,
-        requests: &mut RequestBatch,
-    ) -> ControlFlow<()> {
-        let is_met = |slot: &&mut Slot| {
-            slot.shard == shard && key.is_none_or(|key| self.held.get(slot.held) == key)
-        };
-        let Some(Slot { partial: Some(partial), waiting, aggregate, .. }) =
-            self.slots.get_mut(offset).filter(is_met)
-        else {
-            return ControlFlow::Continue(());
-        };
-        if std::mem::replace(&mut partial.is_protected, true) {
-            return ControlFlow::Break(());
-        }
-        if *waiting == 0 {
-            return ControlFlow::Continue(());
-        }
-        let sequence = self.head.wrapping_add(offset as u32);
-        if *aggregate == Aggregate::Single {
-            *aggregate = Aggregate::InParts;
-            self.long_reads.push(LongRead::new(sequence, shard));
+    /// Asks for the whole value of the read at `offset`, which has asked for a part before.
+    pub(super) fn ask_again_for_whole(&mut self, offset: usize, requests: &mut RequestBatch) {
+        let (slot, sequence) = (&mut self.slots[offset], self.head.wrapping_add(offset as u32));
+        if slot.aggregate == Aggregate::Single {
+            slot.aggregate = Aggregate::InParts;
+            self.long_reads.push(LongRead::new(sequence, slot.shard));
         }
         if let Some(index) = self.long_reads.find(sequence)
             && !matches!(self.long_reads[index].progress, Progress::AwaitingWhole | Progress::Done)
@@ -330,7 +267,6 @@ impl ReplyQueue {
             self.long_reads[index].progress = Progress::AwaitingWhole;
             self.ask(index, Asked::Whole, requests);
         }
-        ControlFlow::Continue(())
     }
 
     /// Takes the first part of a value that has more.
@@ -471,6 +407,7 @@ impl ReplyQueue {
             buffers.give(encoded);
         } else {
             buffers.give(encoded);
+            self.settle_question(offset, reply, value);
             self.conclude(offset, reply, value, buffers);
         }
     }

@@ -13,7 +13,8 @@
 //! Writes that search a list or copy a value count as well. Their answers are short, but the last
 //! of a thousand would wait for longer than its deadline.
 //!
-//! A read of one whole string is none of them: it comes in parts (`long_reads`).
+//! A read of one whole string is none of them: it comes in parts (`long_reads`). It becomes one
+//! when a write of its key follows it (`followed_reads`).
 
 use proto::limits::{OUTPUT_HIGH_WATER_BYTES, REQUESTS_IN_FLIGHT_MAX};
 use shards::collections::Call;
@@ -39,8 +40,8 @@ const SEARCH_WEIGHT: u16 = QUESTIONS_MAX as u16 / 4;
 const DELIVERY_WEIGHT: u16 = 4;
 /// See the module's description. In RESP they have up to three times as many bytes.
 const ANSWERS_BYTES: usize = 8 << 20;
-/// See the module's description. Reads of strings come to 36 MiB at most, and are not refused:
-/// beside them there is still room for answers, and beside answers for most of them.
+/// See the module's description. Strings that are read in parts come to 36 MiB at most: beside
+/// them there is still room for answers, and beside answers for most of them.
 pub(super) const OWED_BYTES_MAX: usize = 48 << 20;
 /// What a connection expects of each question until it has had an answer.
 const UNKNOWN_ANSWER_BYTES: usize = ANSWERS_BYTES / QUESTIONS_AT_FIRST as usize;
@@ -117,6 +118,12 @@ pub(super) fn weight_of(operation: &Operation<'_>, value_bytes_max: usize) -> u1
     }
 }
 
+/// What a read of a whole string counts for.
+#[inline]
+pub(super) fn weight_of_value(value_bytes_max: usize) -> u8 {
+    (1 + value_bytes_max / ANSWERS_BYTES) as u8
+}
+
 /// What a command on so many keys counts for.
 pub(super) fn weight_of_keys(keys: usize) -> u16 {
     keys.div_ceil(KEYS_PER_QUESTION).min(QUESTIONS_MAX) as u16
@@ -130,7 +137,7 @@ impl TransactionWeight {
             elements += elements_of(&command.operation);
             questions += match command.operation {
                 // Nothing of the value can be left for later.
-                Operation::Get { .. } => 1 + value_bytes_max / ANSWERS_BYTES,
+                Operation::Get { .. } => usize::from(weight_of_value(value_bytes_max)),
                 // It is work for every replica that nobody else can come between.
                 Operation::Change { call } if Call::passes_by_all(call) => SEARCH_WEIGHT.into(),
                 Operation::TakeOver { .. } => SEARCH_WEIGHT.into(),
@@ -189,6 +196,11 @@ impl Questions {
         let all_bytes = share.expect_answers(own_bytes, self.recent_bytes.is_some());
         let is_crowded = all_bytes >= CORE_ANSWERS_BYTES && own_bytes >= OWN_ANSWERS_BYTES;
         self.limit = if is_crowded { 1 } else { self.allowed };
+    }
+
+    /// What further ones may count for.
+    pub fn room(&self) -> u16 {
+        self.limit.saturating_sub(self.unanswered)
     }
 
     /// Whether another one may be asked.

@@ -73,8 +73,10 @@ fn input_stops_while_replies_are_not_fetched() {
 fn a_connection_that_owes_too_much_is_closed() {
     for is_head_answered in [true, false] {
         let mut rig = Rig::new(PortKind::AnyCore);
-        let first = u32::from(!is_head_answered);
-        rig.feed(&b"GET k\r\n".repeat(100));
+        // What writes return cannot be refused, and after short answers many are under way.
+        rig.exchange(&b"GETDEL k\r\n".repeat(8));
+        let first = rig.session.next_sequence() + u32::from(!is_head_answered);
+        rig.feed(&b"GETDEL k\r\n".repeat(100));
         let value = vec![b'v'; 1 << 20];
         let mut answered = 0;
         for sequence in first..100 {

@@ -19,7 +19,7 @@ fn rig(seed: u64) -> Rig {
     rig
 }
 
-fn bulk(value: &[u8]) -> Vec<u8> {
+pub(super) fn bulk(value: &[u8]) -> Vec<u8> {
     let mut reply = Vec::new();
     encode::bulk(&mut reply, value);
     reply
@@ -266,9 +266,8 @@ fn a_short_value_that_is_overwritten_behind_its_read_is_answered_once() {
     }
 }
 
-/// Writes `key` as another connection would.
 #[test]
-fn a_pipeline_on_few_keys_asks_once_more_for_each_read_and_gets_what_was_before_each_write() {
+fn a_pipeline_on_few_keys_gets_what_was_before_each_write() {
     for seed in 0..5 {
         let (mut rig, mut random) = (rig(seed), Shuffle::new(seed));
         let mut values = [pattern(300_000, 1), b"short".to_vec(), pattern(700_000, 2)];
@@ -288,13 +287,12 @@ fn a_pipeline_on_few_keys_asks_once_more_for_each_read_and_gets_what_was_before_
                 expected.extend(b"+OK\r\n");
             }
         }
-        rig.feed(&input);
-        assert!(rig.requests.requests().len() <= 2 * 300);
-        assert!(rig.exchange(b"") == expected, "seed {seed}");
+        assert!(rig.exchange(&input) == expected, "seed {seed}");
         assert_eq!((rig.session.outstanding(), rig.session.unsent_bytes()), (0, 0));
     }
 }
 
+/// Writes `k` as another connection would.
 fn overwrite(rig: &mut Rig, value: &[u8]) {
     let mut other = Rig::new(PortKind::AnyCore);
     other.facts.value_bytes_max = 16 << 20;

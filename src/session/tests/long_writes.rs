@@ -232,10 +232,11 @@ fn a_long_write_of_a_client_that_ended_its_input_is_carried_out() {
 #[test]
 fn a_connection_that_owes_too_much_ends_also_within_a_long_write() {
     let mut rig = rig();
-    let input = [request(&[b"GET", b"a"]).repeat(70), request(&[b"SET", b"k", &[1; 1 << 20]])];
+    rig.exchange(&request(&[b"GETDEL", b"a"]).repeat(8));
+    let input = [request(&[b"GETDEL", b"a"]).repeat(70), request(&[b"SET", b"k", &[1; 1 << 20]])];
     rig.feed(&input.concat());
     let value = vec![b'v'; 1 << 20];
-    for sequence in 1..70 {
+    for sequence in 9..78 {
         let reply = Reply::bare(Token { connection: 7, sequence, part: 0 }, Status::Ok);
         rig.reply(reply, Some(&value));
     }

@@ -222,7 +222,9 @@ fn a_client_that_has_stopped_writing_does_not_wait_for_commits_for_ever() {
 fn a_read_that_is_asked_again_before_a_write_shows_what_it_found_first_if_that_is_all() {
     for (length, expected) in [(3, b"$3\r\nold\r\n"), (9, b"$3\r\nnew\r\n")] {
         let mut rig = Rig::new(PortKind::AnyCore);
-        rig.feed(b"GET a\r\nSET a x\r\n");
+        rig.feed(b"GET a\r\n");
+        rig.requests.clear();
+        rig.feed(b"SET a x\r\n");
         for (part, number, value) in [(1, 3, b"new"), (0, length, b"old")] {
             assert!(rig.output().is_empty());
             let token = Token { connection: 7, sequence: 0, part };
