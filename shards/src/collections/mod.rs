@@ -19,6 +19,7 @@ mod keyed;
 mod list;
 mod packed;
 mod segmented;
+mod skim;
 mod sorted_set;
 mod stream;
 #[cfg(test)]

@@ -7,7 +7,7 @@
 
 use std::ops::Range;
 
-use super::Kind;
+use super::{Kind, skim};
 
 /// Bytes before the first element.
 pub(super) const COUNT_BYTES: usize = 4;
@@ -137,7 +137,11 @@ impl<'a> Packed<'a> {
     /// The first record with this name.
     pub fn find(self, kind: Kind, name: &[u8]) -> Option<Record<'a>> {
         let wanted = fingerprint(name);
-        self.records(kind).next_called(|other| fingerprint(other) == wanted && other == name)
+        let mut records = self.records(kind);
+        if kind == Kind::Set {
+            records.at = skim::start_for(self.body, self.count as usize, name)?;
+        }
+        records.next_called(|other| fingerprint(other) == wanted && other == name)
     }
 
     /// Puts a collection of `count` records together: this one, but what `put` adds stands in the
