@@ -53,7 +53,7 @@ use order::Order;
 use output::Output;
 #[cfg(test)]
 pub use questions::QUESTIONS_MAX;
-use questions::{Answer, OWED_BYTES_MAX, Questions, weight_of, weight_of_keys};
+use questions::{Answer, OWED_BYTES_MAX, Questions, Topic, weight_of, weight_of_keys};
 pub use questions::{TransactionWeight, fitting, has_room_beside};
 use stash::{Span, Stash};
 
@@ -281,7 +281,7 @@ impl ReplyQueue {
         };
         let command = &Command { operation, ..*command };
         let question_weight = weight_of(&operation, value_bytes_max);
-        self.questions.ask(question_weight, &mut self.share);
+        self.questions.ask(Topic::Other, question_weight, &mut self.share);
         self.labor.begin(sequence, elements_of(&operation), &self.share);
         let held = self.hold(held);
         self.slots.push_back(Slot {
@@ -329,7 +329,7 @@ impl ReplyQueue {
         if let Some(slot) = self.slots.back_mut().filter(|slot| slot.aggregate == Aggregate::Array)
         {
             slot.question_weight = weight_of_keys(slot.parts as usize);
-            self.questions.ask(slot.question_weight, &mut self.share);
+            self.questions.ask(Topic::Other, slot.question_weight, &mut self.share);
         }
         if self.slots.len() == 1 {
             self.advance(buffers);
@@ -374,8 +374,10 @@ impl ReplyQueue {
             let reply = Reply { status: Status::Ok, number: 0, ..*reply };
             return self.reply(&reply, Some(&[]), buffers, requests);
         }
-        if !self.has_room_for_string(value.map_or(0, <[u8]>::len))
+        let length = value.map_or(0, <[u8]>::len);
+        if !self.has_room_for_string(length)
             && self.slots.get(offset).is_some_and(|slot| slot.partial.is_some())
+            && !self.is_needless_part(reply, length)
         {
             let refusal = Reply { status: Status::Overloaded, ..*reply };
             return self.reply(&refusal, None, buffers, requests);
@@ -460,11 +462,13 @@ impl ReplyQueue {
     /// Notes the answer to the request at `offset`, if that is one of the [`Questions`].
     fn settle_question(&mut self, offset: usize, reply: &Reply, value: Option<&[u8]>) {
         if let Some(slot) = self.slots.get(offset).filter(|slot| slot.question_weight > 0) {
-            // The length of a string is known also where there was no room for it.
-            let bytes =
-                slot.partial.map_or(answer_bytes(reply.status, value), |_| reply.number as usize);
+            let (topic, bytes) = match slot.partial {
+                // That is its length also where this connection had no room for it.
+                Some(_) => (Topic::FollowedRead, reply.number as usize),
+                None => (Topic::Other, answer_bytes(reply.status, value)),
+            };
             let answer = Answer::of(reply.status, bytes);
-            self.questions.settle(slot.question_weight, answer, &mut self.share);
+            self.questions.settle(topic, slot.question_weight, answer, &mut self.share);
         }
     }
 
@@ -515,7 +519,7 @@ impl ReplyQueue {
         weight: TransactionWeight,
     ) -> u32 {
         let (sequence, since_us) = (self.next_sequence(), self.share.now_us());
-        self.questions.ask(weight.questions, &mut self.share);
+        self.questions.ask(Topic::Other, weight.questions, &mut self.share);
         self.labor.begin(sequence, weight.elements, &self.share);
         let slot = Slot { waiting: 1, is_write, since_us, ..Slot::new(context) };
         self.slots.push_back(Slot { question_weight: weight.questions, ..slot });
@@ -533,9 +537,9 @@ impl ReplyQueue {
         refuse: impl FnOnce(&mut Vec<u8>),
     ) {
         let Some(slot) = self.slots.get(sequence.wrapping_sub(self.head) as usize) else { return };
-        let answer =
-            Answer { bytes: answered_bytes.max(reply.len()), is_withheld: reply.starts_with(b"-") };
-        self.questions.settle(slot.question_weight, answer, &mut self.share);
+        let (bytes, is_withheld) = (answered_bytes.max(reply.len()), reply.starts_with(b"-"));
+        let answer = Answer { bytes, is_withheld, had_no_room: false };
+        self.questions.settle(Topic::Other, slot.question_weight, answer, &mut self.share);
         self.labor.note_outcome(|| !answer.is_withheld);
         match has_room_beside(self.buffered_bytes(), reply.len()) {
             true => self.finish_with(sequence, buffers, |out| out.extend_from_slice(reply)),
@@ -670,7 +674,7 @@ impl ReplyQueue {
         }
         if slot.waiting == 0 && slot.question_weight > 0 {
             let answer = Answer::of(slot.failure.unwrap_or(Status::Ok), slot.total as usize);
-            self.questions.settle(slot.question_weight, answer, &mut self.share);
+            self.questions.settle(Topic::Other, slot.question_weight, answer, &mut self.share);
         }
         let (shard, is_write) = (part.shard, part.is_write);
         self.settle(shard, is_write);

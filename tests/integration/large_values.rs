@@ -72,6 +72,28 @@ fn a_pipeline_that_asks_for_more_than_a_connection_may_owe_gets_it_through_every
 }
 
 #[test]
+fn a_pipeline_that_reads_long_values_and_removes_them_gets_them_through_every_node() {
+    // On a busy machine it takes longer than a request usually may.
+    let extra = vec!["--request-deadline=60s".to_owned()];
+    let cluster = Cluster::start(Shape { memory: "512MiB", shards: 2, extra, ..Shape::default() });
+    let value = pattern(1 << 20, 4);
+    let keys: Vec<_> = (0..90).map(|key| format!("result:{key}").into_bytes()).collect();
+    for node in 1..=3 {
+        let mut client = cluster.resp(node, 7400);
+        for key in &keys {
+            assert!(client.call(&[b"SET", key, &value]).expect("a reply").is_ok());
+        }
+        let pair = |key: &Vec<u8>| [Resp::encode(&[b"GET", key]), Resp::encode(&[b"DEL", key])];
+        client.send(&keys.iter().flat_map(pair).collect::<Vec<_>>().concat()).expect("sent");
+        for number in 0..keys.len() {
+            let reply = client.receive().expect("a reply");
+            assert!(is_bytes(&reply, &value), "value {number} of node {node}");
+            assert_eq!(client.receive().expect("a reply"), Value::Integer(1));
+        }
+    }
+}
+
+#[test]
 fn long_values_written_in_one_pipeline_come_back_as_they_were_sent() {
     let extra = vec!["--value-bytes-max=4MiB".to_owned()];
     let shape = Shape { memory: "512MiB", shards: 2, extra, ..Shape::default() };

@@ -20,7 +20,7 @@ use shards::request::{ReadFrom, RequestBatch};
 use shards::transaction;
 
 use super::ReplyQueue;
-use super::questions::weight_of_value;
+use super::questions::{Topic, weight_at_first};
 
 /// A write need not wait for reads whose values cannot come to more than this.
 const HARMLESS_BYTES: usize = 16 << 20;
@@ -34,8 +34,8 @@ pub(super) struct PartialRead {
     pub earlier: u32,
     /// Where its request was put in the batch, which may have been handed over since.
     position: u32,
-    /// What it counts for as a question, once it asks for the whole.
-    whole_weight: u8,
+    /// What it counts for as a question, if it is among the first to ask for the whole.
+    weight_at_first: u8,
     /// Whether a write has followed it. Then one has followed all earlier reads of its key.
     is_followed: bool,
 }
@@ -56,7 +56,7 @@ impl ReplyQueue {
             peek,
             earlier: 0,
             position: requests.requests().len() as u32,
-            whole_weight: weight_of_value(value_bytes_max),
+            weight_at_first: weight_at_first(value_bytes_max),
             is_followed: false,
         }
     }
@@ -69,8 +69,8 @@ impl ReplyQueue {
         if last >= self.slots.len() || last * value_bytes_max < HARMLESS_BYTES {
             return None;
         }
-        let room = self.questions.room() / u16::from(weight_of_value(value_bytes_max));
-        Some(usize::from(room).max(HARMLESS_BYTES / value_bytes_max)).filter(|&room| last >= room)
+        let room = self.questions.room_for_followed(weight_at_first(value_bytes_max));
+        Some(room.max(HARMLESS_BYTES / value_bytes_max)).filter(|&room| last >= room)
     }
 
     /// What is left of that `room` behind a write of `key`, or of every key if it is empty. `None`
@@ -145,9 +145,9 @@ impl ReplyQueue {
 
     fn ask_for_whole(&mut self, offset: usize, requests: &mut RequestBatch) {
         let slot = &mut self.slots[offset];
-        let Some(PartialRead { position, whole_weight, .. }) = slot.partial else { return };
-        slot.question_weight = whole_weight.into();
-        self.questions.ask(slot.question_weight, &mut self.share);
+        let Some(PartialRead { position, weight_at_first, .. }) = slot.partial else { return };
+        slot.question_weight = self.questions.weight_of_followed(weight_at_first);
+        self.questions.ask(Topic::FollowedRead, slot.question_weight, &mut self.share);
         let sequence = self.head.wrapping_add(offset as u32);
         let token = Token { connection: self.connection, sequence, part: 0 };
         if !requests.read_whole(position as usize, token) {

@@ -248,6 +248,15 @@ impl ReplyQueue {
             || self.keeps_all_strings
     }
 
+    /// Whether a reply with `length` bytes is a part of a value whose read waits for the whole. It
+    /// is not kept, and so needs no room.
+    #[cold]
+    pub(super) fn is_needless_part(&self, reply: &Reply, length: usize) -> bool {
+        let awaits_whole = |index| self.long_reads[index].progress == Progress::AwaitingWhole;
+        reply.number > length as u64
+            && self.long_reads.find(reply.token.sequence).is_some_and(awaits_whole)
+    }
+
     /// No string is refused from now on: its replies are parts of one, and would be too much
     /// however often that is asked for.
     pub fn keep_all_strings(&mut self) {

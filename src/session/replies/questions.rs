@@ -14,7 +14,8 @@
 //! of a thousand would wait for longer than its deadline.
 //!
 //! A read of one whole string is none of them: it comes in parts (`long_reads`). It becomes one
-//! when a write of its key follows it (`followed_reads`).
+//! when a write of its key follows it (`followed_reads`). Nearly every connection has such reads,
+//! mostly of short values. So they have a window of their own, and open none for the others.
 
 use proto::limits::{OUTPUT_HIGH_WATER_BYTES, REQUESTS_IN_FLIGHT_MAX};
 use shards::collections::Call;
@@ -53,16 +54,32 @@ const OWN_ANSWERS_BYTES: usize = 64 << 10;
 const SHORT_ANSWER_BYTES: usize = 4 << 10;
 
 /// See the module's description.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Questions {
+    /// By [`Topic`].
+    windows: [Window; 2],
+    /// Whether a window is full, or the core expected too much at the last question or answer.
+    is_full: bool,
+}
+
+/// Answers tell only of further ones with the same topic.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Topic {
+    /// A read of a string that a write of its key follows.
+    FollowedRead,
+    /// All else.
+    Other,
+}
+
+/// The questions of one topic.
+#[derive(Clone, Copy, Debug)]
+struct Window {
     /// How many are not answered,
     count: u32,
     /// and what they count for.
     unanswered: u16,
-    /// How much that may be by its own answers,
+    /// How much that may be.
     allowed: u16,
-    /// and with regard to the core, as of its last question or answer.
-    limit: u16,
     /// How long the longest of the last answers was: it counts half for each that has followed.
     recent_bytes: Option<u32>,
 }
@@ -73,12 +90,15 @@ pub(super) struct Answer {
     pub bytes: usize,
     /// Whether it is an error that may stand for a long answer.
     pub is_withheld: bool,
+    /// Whether that error says that there was no room.
+    pub had_no_room: bool,
 }
 
 impl Answer {
     /// One with this status, and so many bytes.
     pub fn of(status: Status, bytes: usize) -> Self {
-        Answer { bytes, is_withheld: status.class() != Class::Done }
+        let had_no_room = matches!(status, Status::Overloaded | Status::AnswersTooLong);
+        Answer { bytes, is_withheld: status.class() != Class::Done, had_no_room }
     }
 }
 
@@ -118,10 +138,10 @@ pub(super) fn weight_of(operation: &Operation<'_>, value_bytes_max: usize) -> u1
     }
 }
 
-/// What a read of a whole string counts for.
+/// What a followed read counts for while all that is known of values is how long they may be.
 #[inline]
-pub(super) fn weight_of_value(value_bytes_max: usize) -> u8 {
-    (1 + value_bytes_max / ANSWERS_BYTES) as u8
+pub(super) fn weight_at_first(value_bytes_max: usize) -> u8 {
+    value_bytes_max.div_ceil(UNKNOWN_ANSWER_BYTES).clamp(1, QUESTIONS_AT_FIRST.into()) as u8
 }
 
 /// What a command on so many keys counts for.
@@ -137,7 +157,7 @@ impl TransactionWeight {
             elements += elements_of(&command.operation);
             questions += match command.operation {
                 // Nothing of the value can be left for later.
-                Operation::Get { .. } => usize::from(weight_of_value(value_bytes_max)),
+                Operation::Get { .. } => 1 + value_bytes_max / ANSWERS_BYTES,
                 // It is work for every replica that nobody else can come between.
                 Operation::Change { call } if Call::passes_by_all(call) => SEARCH_WEIGHT.into(),
                 Operation::TakeOver { .. } => SEARCH_WEIGHT.into(),
@@ -159,10 +179,19 @@ pub fn fitting(bytes: usize) -> u16 {
     (ANSWERS_BYTES / bytes.max(1)).min(QUESTIONS_MAX) as u16
 }
 
-impl Default for Questions {
+impl Default for Window {
     fn default() -> Self {
-        let allowed = QUESTIONS_AT_FIRST;
-        Questions { count: 0, unanswered: 0, allowed, limit: allowed, recent_bytes: None }
+        Window { count: 0, unanswered: 0, allowed: QUESTIONS_AT_FIRST, recent_bytes: None }
+    }
+}
+
+impl Window {
+    fn expected_bytes(&self) -> usize {
+        self.count as usize * self.recent_bytes.map_or(UNKNOWN_ANSWER_BYTES, |bytes| bytes as usize)
+    }
+
+    fn is_guessing(&self) -> bool {
+        self.count > 0 && self.recent_bytes.is_none()
     }
 }
 
@@ -170,42 +199,55 @@ impl Questions {
     /// Notes a question, unless its weight is zero. What is queued for a transaction is sent with
     /// it, however much that is.
     #[inline]
-    pub fn ask(&mut self, weight: u16, share: &mut Share) {
+    pub fn ask(&mut self, topic: Topic, weight: u16, share: &mut Share) {
         if weight > 0 {
-            self.count += 1;
-            self.unanswered = self.unanswered.saturating_add(weight);
+            let window = &mut self.windows[topic as usize];
+            window.count += 1;
+            window.unanswered = window.unanswered.saturating_add(weight);
             self.tell_core(share);
         }
     }
 
     /// Notes an answer.
-    pub fn settle(&mut self, weight: u16, answer: Answer, share: &mut Share) {
-        self.count = self.count.saturating_sub(1);
-        self.unanswered = self.unanswered.saturating_sub(weight);
-        self.allowed = (2 * self.allowed).min(fitting(answer.bytes)).max(1);
+    pub fn settle(&mut self, topic: Topic, weight: u16, answer: Answer, share: &mut Share) {
+        let window = &mut self.windows[topic as usize];
+        window.count = window.count.saturating_sub(1);
+        window.unanswered = window.unanswered.saturating_sub(weight);
+        // Other errors widen it, or a pipeline would wait for one deadline after the other.
+        let allowed = if answer.had_no_room { window.allowed } else { 2 * window.allowed };
+        window.allowed = allowed.min(fitting(answer.bytes)).max(1);
         if !answer.is_withheld {
             let bytes = answer.bytes.min(OWED_BYTES_MAX) as u32;
-            self.recent_bytes = Some(bytes.max(self.recent_bytes.unwrap_or(0) / 2));
+            window.recent_bytes = Some(bytes.max(window.recent_bytes.unwrap_or(0) / 2));
         }
         self.tell_core(share);
     }
 
     fn tell_core(&mut self, share: &mut Share) {
-        let each_bytes = self.recent_bytes.map_or(UNKNOWN_ANSWER_BYTES, |bytes| bytes as usize);
-        let own_bytes = self.count as usize * each_bytes;
-        let all_bytes = share.expect_answers(own_bytes, self.recent_bytes.is_some());
+        let own_bytes = self.windows.iter().map(Window::expected_bytes).sum();
+        let is_known = !self.windows.iter().any(Window::is_guessing);
+        let all_bytes = share.expect_answers(own_bytes, is_known);
         let is_crowded = all_bytes >= CORE_ANSWERS_BYTES && own_bytes >= OWN_ANSWERS_BYTES;
-        self.limit = if is_crowded { 1 } else { self.allowed };
+        self.is_full =
+            is_crowded || self.windows.iter().any(|window| window.unanswered >= window.allowed);
     }
 
-    /// What further ones may count for.
-    pub fn room(&self) -> u16 {
-        self.limit.saturating_sub(self.unanswered)
+    /// What the next followed read counts for: `weight_at_first` until one has been answered.
+    pub fn weight_of_followed(&self, weight_at_first: u8) -> u16 {
+        let window = &self.windows[Topic::FollowedRead as usize];
+        if window.recent_bytes.is_none() { weight_at_first.into() } else { 1 }
+    }
+
+    /// How many more followed reads may be under way.
+    pub fn room_for_followed(&self, weight_at_first: u8) -> usize {
+        let window = &self.windows[Topic::FollowedRead as usize];
+        let room = if self.is_full { 0 } else { window.allowed - window.unanswered };
+        usize::from(room / self.weight_of_followed(weight_at_first))
     }
 
     /// Whether another one may be asked.
     #[inline]
     pub fn has_room(&self) -> bool {
-        self.unanswered < self.limit
+        !self.is_full
     }
 }

@@ -85,8 +85,47 @@ fn who_reads_long_values_and_removes_them_gets_them_all() {
 #[test]
 fn fewer_are_under_way_at_first_where_values_may_be_longer() {
     let value = vec![b'v'; 16 << 20];
-    for input in ["GET 0\r\n".repeat(5) + "DEL 0\r\n", "GET 0\r\nPERSIST 0\r\n".repeat(5)] {
-        assert_eq!(filled(1, &value).exchange(input.as_bytes()).len() / value.len(), 5);
+    let pairs = "GET 1\r\nPERSIST 1\r\n".repeat(4);
+    for input in ["GET 0\r\n".repeat(5) + "DEL 0\r\n", format!("GET 0\r\n{pairs}")] {
+        assert_eq!(filled(2, &value).exchange(input.as_bytes()).len() / value.len(), 5);
+    }
+}
+
+#[test]
+fn as_many_are_under_way_later_where_values_may_be_longer_and_are_not() {
+    let mut rig = filled(1, b"value");
+    rig.facts.value_bytes_max = 16 << 20;
+    let counts = [(); 4].map(|()| {
+        let count = ask(&mut rig);
+        rig.exchange(b"");
+        count
+    });
+    assert_eq!(counts, [1, 16, QUESTIONS_MAX, QUESTIONS_MAX]);
+}
+
+#[test]
+fn short_values_before_writes_and_short_answers_to_others_say_nothing_of_each_other() {
+    let value = pattern(VALUE_BYTES, 1);
+    for (short, long) in
+        [("GET k\r\nDEL k\r\n", "GETDEL #\r\n"), ("GETDEL k\r\n", "GET #\r\nDEL #\r\n")]
+    {
+        let mut rig = filled(KEYS, &value);
+        rig.exchange(short.repeat(8).as_bytes());
+        rig.feed(each(KEYS, long).as_bytes());
+        assert!(rig.requests.requests().len() <= 16, "{long:?}");
+        assert_eq!(rig.exchange(b"").len() / VALUE_BYTES, KEYS, "{long:?}");
+    }
+}
+
+#[test]
+fn no_more_are_asked_for_since_there_was_no_room_for_those_before() {
+    // A core has room for 32 answers of which nothing is known.
+    for (failure, next) in [(Status::Overloaded, 8), (Status::ReadTimeout, 32)] {
+        let mut rig = filled(1, b"value");
+        rig.fail_with(Some(failure));
+        assert_eq!(ask(&mut rig), 8);
+        rig.exchange(b"");
+        assert_eq!(ask(&mut rig), next, "{failure:?}");
     }
 }
 
@@ -168,7 +207,7 @@ fn a_write_follows_as_many_reads_as_there_is_room_for_among_the_questions() {
     for (reads, waits) in [(QUESTIONS_MAX - 1, false), (QUESTIONS_MAX, true)] {
         let mut rig = filled(1, b"value");
         rig.exchange(&b"GET k\r\nDEL k\r\n".repeat(8));
-        rig.feed(format!("HLEN k\r\n{}DEL 0\r\n", "GET 0\r\n".repeat(reads)).as_bytes());
+        rig.feed(format!("GET k\r\nDEL k\r\n{}DEL 0\r\n", "GET 0\r\n".repeat(reads)).as_bytes());
         assert_eq!(!rig.pending.is_empty(), waits);
     }
 }
@@ -185,4 +224,21 @@ fn long_values_that_follow_short_ones_are_refused_only_where_the_connection_woul
     assert!(rig.session.unsent_bytes() > OUTPUT_BYTES_MAX - (2 << 20));
     assert!(rig.exchange(b"").ends_with(b"-TRYAGAIN overloaded\r\n$5\r\nshort\r\n"));
     assert_eq!(ask(&mut rig), 9, "what was refused was long, too");
+}
+
+#[test]
+fn a_value_that_has_come_whole_is_not_lost_for_want_of_room_for_its_start() {
+    // Values of this length leave less room than a start takes.
+    let bytes = 1_000_000;
+    let mut rig = filled(2, &vec![b'v'; bytes]);
+    rig.exchange(&b"GET k\r\nSET k short\r\n".repeat(8));
+    let run = |rig: &mut Rig| rig.engine.run(&std::mem::take(&mut rig.requests), rig.now.wall);
+    rig.feed(format!("{}GET 1\r\n", "GET k\r\n".repeat(8)).as_bytes());
+    let starts = run(&mut rig);
+    rig.feed(format!("DEL 1\r\n{}", "GET 0\r\nPERSIST 0\r\n".repeat(KEYS)).as_bytes());
+    for (reply, value) in run(&mut rig).into_iter().chain(starts) {
+        rig.reply(reply, value.as_deref());
+    }
+    let expected = format!("{}${bytes}\r\n", "$5\r\nshort\r\n".repeat(8));
+    assert!(rig.exchange(b"").starts_with(expected.as_bytes()));
 }
