@@ -14,8 +14,8 @@
 //! - A failed part makes the whole request fail: *unknown* beats *not done* beats *done*; and a
 //!   write that is done in part and not done in part is *unknown*, never *not done*.
 //! - Output and stash together never exceed [`OUTPUT_BYTES_MAX`] by more than one reply; beyond it
-//!   reads of many keys are refused, and of long strings and collections before that. If that is not
-//!   enough, the queue is *overflowed*, forgets everything, and the connection has to be closed.
+//!   reads of many keys are refused, and of long strings and collections before that. If that is
+//!   not enough, the queue is *overflowed*, forgets everything, and the connection must be closed.
 
 mod chains;
 mod core_reads;
