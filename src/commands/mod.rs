@@ -83,15 +83,15 @@ pub enum Executed {
 pub fn execute(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>) -> Executed {
     let spec = table::find(arguments.at(0));
     let company = match execution.settings.next_command {
-        NextCommand::Queue => transactions::company(execution.connection, spec),
+        NextCommand::Queue => transactions::company(execution, spec),
         _ => spec.map_or(Company::Requests, |spec| match spec.flags.company() {
             Company::Scripts if hyperloglog::counts_one(spec, arguments) => Company::Requests,
             Company::Nothing if streams::reading::is_one_request(spec, arguments) => {
                 Company::Requests
             }
             Company::Requests
-                if execution.connection.scripts() > 0
-                    && matches!(spec.name, "multi" | "ping" | "echo") =>
+                if execution.connection.has_scripts()
+                    && scripts::may_be_passed_by(execution, spec, arguments) =>
             {
                 Company::All
             }

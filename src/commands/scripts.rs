@@ -8,8 +8,9 @@
 //! carries what a script did and never the script, and no replica has to run Lua alike. Scripts on
 //! keys of one shard do this together ([`rounds`]).
 //!
-//! A connection may have many scripts under way, but not together with other requests: a script
-//! sees what was asked before it, and is seen by what is asked behind it.
+//! A connection may have many scripts under way beside other requests. A script sees all of those
+//! that were asked before it, and is seen by those behind it that are about its slot
+//! ([`session::scripts`](crate::session::scripts)).
 //!
 //! A transaction in which there are scripts is carried out in the same way, as if it were one.
 //!
@@ -24,16 +25,16 @@ mod unpublished;
 use proto::resp::request::Arguments;
 use proto::resp::{encode, parse_integer};
 use proto::slot;
-use shards::ids::ShardId;
+use shards::ids::{Nanos, ShardId};
 use shards::transaction::TRANSACTION_COMMANDS_MAX;
 
 use crate::commands::render::Shape;
+use crate::commands::table::{CommandSpec, MOVABLE_KEYS, READ, WRITE};
 use crate::commands::{Execution, errors};
 use crate::scripts::header;
 use crate::scripts::library::{Digest, Text, digest_of};
 use rounds::{Job, Native, Program};
 
-pub(super) const TOO_MANY: &str = "TRYAGAIN too many scripts wait on this core";
 const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
 /// EVAL script numkeys \[key ...\] \[arg ...\]
@@ -152,33 +153,51 @@ pub(super) fn add_program(
     request: Vec<u8>,
     program: Program,
 ) {
-    let Some(shard) = shard_of(execution, keys) else { return };
+    let Some((shard, slot)) = place_of(execution, keys) else { return };
     let connection = &mut *execution.connection;
     let job = Job {
         origin: (connection.id(), connection.replies.next_sequence()),
+        shard,
         request,
         program,
         keys: keys.iter().map(|key| key.to_vec()).collect(),
         version: execution.settings.version,
-        began: execution.context.now.monotonic,
-        number: execution.context.scripts.next_number(),
+        began: Nanos(0),
+        number: 0,
     };
-    if !execution.context.scripts.add(shard, job) {
-        return execution.error(TOO_MANY);
+    let reply = execution.reply_context(Shape::Value);
+    execution.connection.add_script(reply, slot, job, execution.context);
+}
+
+/// Whether a command that is no script need not wait for the scripts of its connection. Where all
+/// keys are of one shard, clients can rely on the order of all their writes.
+#[inline(never)]
+pub(super) fn may_be_passed_by(
+    execution: &Execution<'_, '_>,
+    spec: &CommandSpec,
+    arguments: Arguments<'_>,
+) -> bool {
+    let is_about_keys = spec.flags.has(READ) || spec.flags.has(WRITE);
+    if !is_about_keys || spec.keys.first == 0 || spec.flags.has(MOVABLE_KEYS) {
+        return matches!(spec.name, "multi" | "ping" | "echo");
     }
-    let context = execution.reply_context(Shape::Value);
-    let traffic = execution.context.scripts.traffic(shard, execution.context.now.monotonic);
-    execution.connection.begin_script(context, traffic);
+    let is_taken = |key| execution.connection.has_script_on(slot::slot_of(key));
+    execution.context.cluster.shard_count() > 1 && !spec.keys.of(arguments).any(is_taken)
 }
 
 /// The shard of all keys, or that of none; `None` after an error was answered.
 pub(super) fn shard_of(execution: &mut Execution<'_, '_>, keys: &[&[u8]]) -> Option<ShardId> {
-    let slots = keys.iter().map(|key| slot::slot_of(key));
-    let Some(slot) = slots.clone().next() else { return Some(ShardId(0)) };
+    place_of(execution, keys).map(|(shard, _)| shard)
+}
+
+/// The same, with their slot.
+fn place_of(execution: &mut Execution<'_, '_>, keys: &[&[u8]]) -> Option<(ShardId, Option<u16>)> {
+    let mut slots = keys.iter().map(|key| slot::slot_of(key));
+    let Some(slot) = slots.next() else { return Some((ShardId(0), None)) };
     if !keys.iter().all(|key| execution.check_key(key)) {
         return None;
     }
-    if slots.into_iter().any(|other| other != slot) {
+    if slots.any(|other| other != slot) {
         execution.error(errors::CROSS_SLOT);
         return None;
     }
@@ -187,5 +206,5 @@ pub(super) fn shard_of(execution: &mut Execution<'_, '_>, keys: &[&[u8]]) -> Opt
         return None;
     }
     let shard = execution.context.cluster.shard_of_slot(slot);
-    execution.check_ownership(slot, shard).then_some(shard)
+    execution.check_ownership(slot, shard).then_some((shard, Some(slot)))
 }

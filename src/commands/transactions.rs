@@ -133,13 +133,35 @@ pub fn runs_as_script(spec: &CommandSpec) -> bool {
 /// Beside what a command between MULTI and EXEC may run. What is only queued has to wait for
 /// nothing.
 #[cold]
-pub(super) fn company(connection: &Connection, spec: Option<&'static CommandSpec>) -> Company {
-    let has_scripts = connection.transaction.as_ref().is_some_and(|open| open.has_scripts);
-    match spec.map(|spec| spec.name) {
-        Some("exec") if has_scripts => Company::Scripts,
-        Some("exec" | "reset" | "quit") => Company::Requests,
+pub(super) fn company(
+    execution: &Execution<'_, '_>,
+    spec: Option<&'static CommandSpec>,
+) -> Company {
+    let connection = &*execution.connection;
+    match (spec.map(|spec| spec.name), &connection.transaction) {
+        (Some("exec"), Some(open)) if open.has_scripts => Company::Scripts,
+        (Some("exec"), Some(open))
+            if connection.has_scripts() && may_pass_scripts(execution, open) =>
+        {
+            Company::All
+        }
+        (Some("exec" | "reset" | "quit"), _) => Company::Requests,
         _ => Company::All,
     }
+}
+
+/// Whether nothing that is watched or queued has to wait for the scripts of its connection.
+fn may_pass_scripts(execution: &Execution<'_, '_>, transaction: &Transaction) -> bool {
+    let (mut parser, mut queued) = (RequestParser::default(), &transaction.queued[..]);
+    while let Ok(Parsed::Request { consumed }) = parser.parse(queued, usize::MAX) {
+        let arguments = parser.arguments(queued);
+        let spec = table::find(arguments.at(0));
+        if !spec.is_some_and(|spec| scripts::may_be_passed_by(execution, spec, arguments)) {
+            return false;
+        }
+        queued = &queued[consumed..];
+    }
+    transaction.slot.is_none_or(|slot| !execution.connection.has_script_on(slot))
 }
 
 /// As [`ReplyQueue::room_behind`], for what the queued commands write.

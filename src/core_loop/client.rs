@@ -38,6 +38,7 @@ use super::shedding::Shedding;
 use super::signal::Signal;
 use super::state::{Congestion, Lent};
 use super::table::ConnectionId;
+use crate::commands::scripts::rounds::Rounds;
 use crate::net::clock;
 use crate::net::input::{Consumer, Input, Received, SCRATCH_BYTES};
 use crate::net::runtime::yield_now;
@@ -227,6 +228,12 @@ impl Client {
         let is_taken = !self.stream.has_hung_up() && self.session.offer(sequence, part);
         self.resume_if_due();
         is_taken
+    }
+
+    /// Lets the scripts begin that have waited for requests which are answered now.
+    #[inline]
+    pub fn release_scripts(&mut self, now: Nanos, rounds: &mut Rounds, buffers: &mut BufferPool) {
+        self.session.release_scripts(now, rounds, buffers);
     }
 
     /// Takes the reply to the script whose place is `sequence`.
@@ -583,7 +590,7 @@ impl Client {
     /// Refuses the request `first` and all behind it. What they asked for stands in the batch,
     /// behind `length` others, among what had to be asked once more for requests before them.
     fn refuse_from(&mut self, first: u32, length: usize, lent: &mut Lent<'_>) {
-        let SessionContext { requests, buffers, pubsub, .. } = &mut lent.context;
+        let SessionContext { now, requests, buffers, pubsub, scripts, .. } = &mut lent.context;
         // Numbers begin anew in the end; there are never many at a time.
         let is_late = |token: Token| token.sequence.wrapping_sub(first) < u32::MAX / 2;
         let tokens = requests.take_back(length, is_late);
@@ -593,6 +600,7 @@ impl Client {
             let reply = Reply::bare(token, Status::Overloaded);
             self.session.reply(&reply, &mut replies, buffers, (requests, pubsub));
         }
+        self.session.release_scripts(now.monotonic, scripts, buffers);
     }
 
     fn receive(&mut self, is_late: bool, lent: &mut Lent<'_>) -> Next {

@@ -495,6 +495,15 @@ impl State {
         }
     }
 
+    /// Lets the scripts begin that have waited for what this turn has answered.
+    pub fn release_scripts(&mut self) {
+        for &id in &self.dirty {
+            if let Some(client) = self.clients.get_mut(id) {
+                client.release_scripts(self.now.monotonic, &mut self.scripts, &mut self.buffers);
+            }
+        }
+    }
+
     /// Lets those connections go on that have waited longest for their share.
     pub fn call_shares(&mut self) {
         let mut calls = self.shares.calls();

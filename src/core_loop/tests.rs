@@ -4,6 +4,7 @@ mod corks;
 mod handshakes;
 mod links;
 mod overload;
+mod scripts;
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpStream};

@@ -81,6 +81,7 @@ impl State {
         self.exchange_notes(follow_ups);
         self.deliver_replies();
         self.call_readers();
+        self.release_scripts();
         self.cork_dirty();
         self.flush_dirty(&mut follow_ups.blocked_clients);
         follow_ups.again |=

@@ -5,17 +5,13 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use proto::limits::{OUTPUT_HIGH_WATER_BYTES, REQUESTS_IN_FLIGHT_MAX};
-use proto::resp::encode;
-use shards::reply::Status;
 
-use crate::commands::errors;
-use crate::commands::scripts::rounds::Traffic;
 use crate::commands::transactions::Transaction;
 use crate::session::clients::{Client, ClientDirectory, ClientSlot};
-use crate::session::context::BufferPool;
 use crate::session::errand::Errand;
 use crate::session::pipelined::Pipelined;
-use crate::session::replies::{CoreReads, ReplyContext, ReplyQueue, fitting, has_room_beside};
+use crate::session::replies::{CoreReads, ReplyQueue};
+use crate::session::scripts::OwnScripts;
 
 /// Which kind of listener a connection came in at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,11 +36,11 @@ enum Phase {
 /// Beside what a request may run of what its connection asked before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Company {
-    /// Everything. It asks nothing of the engine.
+    /// Everything. It asks nothing of the engine, or nothing that a script under way is about.
     All,
     /// Everything but scripts.
     Requests,
-    /// Scripts. It is one.
+    /// So many scripts. It is one, and [waits](super::scripts) for the others by itself.
     Scripts,
     /// Nothing.
     Nothing,
@@ -56,19 +52,11 @@ enum Barrier {
     None,
     /// The end of all scripts.
     Scripts,
-    /// The answers to all other requests.
-    Requests,
     /// The answers to all requests, and the end of all scripts.
     Everything,
-    /// The end of one of many scripts.
+    /// Room for another script.
     Room,
 }
-
-/// Scripts that a connection begins with. Nobody knows before how long they take, or how long their
-/// replies are.
-const SCRIPTS_AT_FIRST: u16 = 8;
-/// Scripts that it may have under way on a core that is crowded with them.
-const CROWDED_SCRIPTS_MAX: u16 = 32;
 
 /// The protocol-neutral half of a session.
 #[derive(Debug)]
@@ -83,10 +71,8 @@ pub struct Connection {
     pub errand: Option<Box<dyn Errand>>,
     /// Transactions under way, and messages that wait for writes.
     pub(super) pipelined: Option<Box<Pipelined>>,
-    /// Scripts under way.
-    scripts: u16,
-    /// How many there may be: more while replies are short, and the core has room.
-    scripts_max: u16,
+    /// Scripts under way, and those that wait for other requests.
+    pub(super) scripts: Option<Box<OwnScripts>>,
     /// What the next request has to wait for.
     barrier: Barrier,
     /// What WATCH and MULTI have begun.
@@ -115,8 +101,7 @@ impl Connection {
             replies,
             errand: None,
             pipelined: None,
-            scripts: 0,
-            scripts_max: SCRIPTS_AT_FIRST,
+            scripts: None,
             barrier: Barrier::None,
             transaction: None,
             is_refusing: false,
@@ -135,9 +120,7 @@ impl Connection {
     pub fn must_wait(&mut self, company: Company) -> bool {
         let barrier = match company {
             Company::All => Barrier::None,
-            Company::Requests if self.scripts == 0 => Barrier::None,
             Company::Requests => Barrier::Scripts,
-            Company::Scripts if self.replies.needs_engine() => Barrier::Requests,
             Company::Scripts => Barrier::Room,
             Company::Nothing => Barrier::Everything,
         };
@@ -145,42 +128,13 @@ impl Connection {
         self.barrier != Barrier::None
     }
 
-    /// Takes the next slot for the reply to a script, which has met with such `traffic`.
-    pub fn begin_script(&mut self, context: ReplyContext, traffic: Traffic) {
-        self.replies.open(context);
-        self.scripts += 1;
-        self.scripts_max = match traffic {
-            Traffic::Light => self.scripts_max,
-            Traffic::Crowded => self.scripts_max.min(CROWDED_SCRIPTS_MAX),
-            Traffic::Jammed => 1,
-        };
-    }
-
-    /// Answers the script whose slot has the number `sequence`; with an error, if the connection
-    /// would owe too much otherwise.
-    pub fn finish_script(&mut self, sequence: u32, reply: &[u8], buffers: &mut BufferPool) {
-        self.scripts -= 1;
-        self.scripts_max = (self.scripts_max + 1).min(fitting(reply.len())).max(1);
-        let has_room = has_room_beside(self.replies.buffered_bytes(), reply.len());
-        self.replies.finish_with(sequence, buffers, |out| match has_room {
-            true => out.extend_from_slice(reply),
-            false => encode::error(out, errors::of_status(Status::AnswersTooLong).as_bytes()),
-        });
-    }
-
-    /// Scripts under way.
-    pub fn scripts(&self) -> u32 {
-        u32::from(self.scripts)
-    }
-
     #[inline]
     fn is_barred_by(&self, barrier: Barrier) -> bool {
         match barrier {
             Barrier::None => false,
-            Barrier::Scripts => self.scripts > 0,
-            Barrier::Requests => self.replies.needs_engine(),
-            Barrier::Everything => self.scripts > 0 || self.replies.needs_engine(),
-            Barrier::Room => self.scripts >= self.scripts_max,
+            Barrier::Scripts => self.has_scripts(),
+            Barrier::Everything => self.has_scripts() || self.replies.needs_engine(),
+            Barrier::Room => self.scripts.as_ref().is_some_and(|scripts| !scripts.has_room()),
         }
     }
 

@@ -9,7 +9,8 @@
 //! get to see it), anything else RESP.
 //!
 //! A request that takes several steps stays in the input until its outcome is known; see
-//! [`errand`]. Transactions, and messages that wait for writes, do not (`pipelined`).
+//! [`errand`]. Transactions, and messages that wait for writes, do not (`pipelined`), nor do
+//! [`scripts`].
 //!
 //! Limits: a session takes no input while it has 1,024 requests under way, or fewer that are much
 //! work or have long answers, or 1 MiB of replies unsent. It has to be closed when it owes 64 MiB.
@@ -25,6 +26,7 @@ mod pipelined;
 pub mod recent_limits;
 pub mod replies;
 pub mod resp;
+pub mod scripts;
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -40,6 +42,7 @@ pub use connection::{Company, Connection, PortKind};
 pub use context::{BufferPool, ServerFacts, SessionContext};
 pub use replies::CoreReads;
 
+use crate::commands::scripts::rounds::Rounds;
 use crate::net::protection::TLS_HANDSHAKE;
 use crate::pubsub::PubSub;
 use crate::pubsub::bundle::Bundle;
@@ -195,6 +198,12 @@ impl Session {
         self.connection.has_waiting_messages()
     }
 
+    /// Lets the scripts begin that have waited for other requests: called when any were answered.
+    #[inline]
+    pub fn release_scripts(&mut self, now: Nanos, rounds: &mut Rounds, buffers: &mut BufferPool) {
+        self.connection.release_scripts(now, rounds, buffers);
+    }
+
     /// Takes the reply to the script whose place is `sequence`.
     pub fn finish_script(&mut self, sequence: u32, reply: &[u8], buffers: &mut BufferPool) {
         self.connection.finish_script(sequence, reply, buffers);
@@ -213,9 +222,9 @@ impl Session {
         length
     }
 
-    /// Scripts whose replies are to come.
+    /// Scripts that have begun, and whose replies are to come.
     pub fn scripts(&self) -> u32 {
-        self.connection.scripts()
+        self.connection.running_scripts()
     }
 
     /// The number that the next request gets, as `sequence` of its tokens.
@@ -258,7 +267,7 @@ impl Session {
         let connection = &self.connection;
         // Of scripts it is not known here which of them write.
         let has_reads_before_log =
-            || connection.scripts() > 0 || connection.replies.has_reads_before_log();
+            || connection.has_scripts() || connection.replies.has_reads_before_log();
         connection.replies.is_amid_pipeline()
             && connection.errand.is_none()
             && !(durability == Durability::Fsync && has_reads_before_log())
@@ -381,6 +390,9 @@ impl Session {
     /// Gives memory back; called now and then for sessions that have been idle for a while.
     pub fn trim(&mut self) {
         self.connection.replies.trim();
+        if let Some(scripts) = &mut self.connection.scripts {
+            scripts.trim();
+        }
     }
 
     /// Leaves the directory of clients. Called once, when the socket is closed.

@@ -166,6 +166,7 @@ struct Slot {
     shard: ShardId,
     /// Whether it may write, or a part of it.
     is_write: bool,
+    is_script: bool,
     /// The worst failure of a part so far.
     failure: Option<Status>,
     /// Whether a part that writes is done.
@@ -194,6 +195,7 @@ impl Slot {
             held: Span::default(),
             shard: ShardId(0),
             is_write: false,
+            is_script: false,
             failure: None,
             some_written: false,
             total: 0,
@@ -511,6 +513,14 @@ impl ReplyQueue {
         sequence
     }
 
+    /// The same for a script. It ends with [`finish_with`](Self::finish_with).
+    pub fn open_script(&mut self, context: ReplyContext) -> u32 {
+        let (sequence, since_us) = (self.next_sequence(), self.share.now_us());
+        let slot = Slot { waiting: 1, is_write: true, since_us, ..Slot::new(context) };
+        self.slots.push_back(Slot { is_script: true, ..slot });
+        sequence
+    }
+
     /// The same for a transaction. It ends with [`finish_transaction`](Self::finish_transaction).
     pub fn open_transaction(
         &mut self,
@@ -557,6 +567,12 @@ impl ReplyQueue {
             |&offset: &usize| self.slots[offset].is_write && self.slots[offset].waiting > 0;
         let found = (start.unwrap_or(0)..length).find(is_awaited);
         found.map_or(end, |offset| self.head.wrapping_add(offset as u32))
+    }
+
+    /// The number of the first request that is neither answered nor a script, or of the next one.
+    pub fn first_unanswered_beside_scripts(&self) -> u32 {
+        let passed = self.slots.iter().take_while(|slot| slot.waiting == 0 || slot.is_script);
+        self.head.wrapping_add(passed.count() as u32)
     }
 
     /// Notes that the request with the number `sequence` waits for somebody else.

@@ -8,6 +8,7 @@ mod long_writes;
 mod malformed;
 mod ordering;
 mod pacing;
+mod scripts;
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -156,6 +157,7 @@ impl Rig {
             for finished in Rounds::advance(context, std::time::Instant::now()) {
                 session.finish_script(finished.origin.1, &finished.reply, context.buffers);
             }
+            session.release_scripts(context.now.monotonic, context.scripts, context.buffers);
         });
     }
 
@@ -213,6 +215,7 @@ impl Rig {
             &mut self.buffers,
             (&mut self.requests, &mut self.pubsub),
         );
+        self.session.release_scripts(self.now.monotonic, &mut self.scripts, &mut self.buffers);
     }
 
     /// Takes the output.

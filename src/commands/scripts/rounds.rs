@@ -135,6 +135,8 @@ pub enum Program {
 pub struct Job {
     /// The connection, and the place that the reply has there.
     pub origin: (u32, u32),
+    /// The shard of its keys.
+    pub shard: ShardId,
     /// The request, which has the keys and the arguments, or the requests.
     pub request: Vec<u8>,
     /// What it is.
@@ -143,9 +145,9 @@ pub struct Job {
     pub keys: Vec<Vec<u8>>,
     /// The protocol of the reply.
     pub version: Version,
-    /// When the request came.
+    /// When it came to its line. [`Rounds::add`] fills this in, and the next.
     pub began: Nanos,
-    /// From [`Rounds::next_number`]. The places of replies begin anew, and tell no order for ever.
+    /// How many came before it. The places of replies begin anew, and tell no order for ever.
     pub number: u64,
 }
 
@@ -243,19 +245,16 @@ pub struct Rounds {
 }
 
 impl Rounds {
-    /// The number of the script that is added next.
-    pub fn next_number(&self) -> u64 {
-        self.added
-    }
-
     /// Takes a script in. False if too much waits already.
-    pub fn add(&mut self, shard: ShardId, job: Job) -> bool {
+    pub fn add(&mut self, mut job: Job, now: Nanos) -> bool {
         if self.waiting >= WAITING_MAX || self.waiting_bytes >= WAITING_BYTES_MAX {
             return false;
         }
         self.waiting += 1;
         self.waiting_bytes += job.request.len();
+        (job.began, job.number) = (now, self.added);
         self.added += 1;
+        let shard = job.shard;
         self.unpublished.begin(job.origin.0, job.number);
         let line = self.lines.entry(shard).or_default();
         line.waiting.push_back(job);
