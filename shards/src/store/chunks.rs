@@ -16,7 +16,7 @@
 //! Invariants: the runs of a chunk follow each other without a gap and fill it; no two free runs
 //! are neighbours; the free runs of all chunks but the one that is being emptied are in `free`.
 
-use super::pieces::Pieces;
+use super::pieces::{Pieces, SPARE_BYTES};
 use std::collections::BTreeSet;
 
 const UNIT_BYTES: usize = 256;
@@ -75,6 +75,8 @@ pub(super) struct Chunks {
     free: BTreeSet<(u16, Start)>,
     /// Units in use.
     used: usize,
+    /// No run has ended behind this unit of its chunk, since all chunks were given back.
+    reach: u16,
     /// The chunk that is being emptied.
     emptied: Option<u32>,
     /// Where the search for the emptiest chunk goes on.
@@ -154,6 +156,7 @@ impl Chunks {
         chunk.runs[at] = Run { start: unit, units: wanted, owner };
         chunk.used += usize::from(wanted);
         self.used += usize::from(wanted);
+        self.reach = self.reach.max(unit + wanted);
         if length > wanted {
             let run = Run { start: unit + wanted, units: length - wanted, owner: NOBODY };
             chunk.runs.insert(at + 1, run);
@@ -336,7 +339,7 @@ impl Chunks {
         free
     }
 
-    /// Gives back a chunk whose last run is released.
+    /// Gives back a chunk whose last run is released. Where few blocks come and go, theirs stays.
     fn give_back(&mut self, number: usize) {
         let is_emptied = self.emptied == Some(number as u32);
         if is_emptied {
@@ -347,6 +350,12 @@ impl Chunks {
             if !is_emptied {
                 self.free.remove(&(run.units, Self::start(number, run.start)));
             }
+        }
+        if self.used == 0 {
+            if usize::from(self.reach) * UNIT_BYTES <= SPARE_BYTES {
+                return self.bytes.set_aside(number as u32);
+            }
+            self.reach = 0;
         }
         self.bytes.release(number as u32);
     }
@@ -393,6 +402,7 @@ impl Chunk {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::pieces::resident_bytes;
 
     const RUN_BYTES_MAX: usize = Chunks::RUN_BYTES_MAX;
 
@@ -545,6 +555,16 @@ mod tests {
             assert!(room <= used + used / 8 + Chunks::UNITS, "{room} units for {used}");
             println!("{shortest} to {longest}: {:.2} moved", moved as f64 / written as f64);
             filled.check();
+        }
+    }
+
+    #[test]
+    fn the_last_chunk_stays_resident_if_little_of_it_was_used() {
+        let mut filled = Filled::new();
+        for (count, resident) in [(1, 1), (4, 4), (5, 0), (40, 0), (2, 2)] {
+            (0..count).for_each(|_| filled.add(RUN_BYTES_MAX));
+            (0..count).for_each(|_| filled.remove_one());
+            assert_eq!(resident_bytes(filled.chunks.bytes.rest(0)), resident * RUN_BYTES_MAX);
         }
     }
 }

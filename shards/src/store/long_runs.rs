@@ -2,9 +2,9 @@
 //!
 //! To give a page back and to have it again costs several times as much as to fill it, and a full
 //! cache frees as much as it is written. So freed runs stay resident, or *warm*, up to a sixteenth
-//! of what is in use, and a block takes the shortest warm run that is long enough. Beyond that
-//! share the shortest are given back, since they are the least likely to be of use. What is *cold*
-//! is nothing but address space (ADR 44).
+//! of what is in use or [`SPARE_BYTES`], and a block takes the shortest warm run that is long
+//! enough. Beyond that share the shortest are given back, since they are the least likely to be of
+//! use. What is *cold* is nothing but address space (ADR 44).
 //!
 //! Free neighbours become one run if they are of one kind. So a run that is taken needs nothing of
 //! the system, or else all of its pages, which it asks for with one call.
@@ -20,7 +20,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::pieces::Pieces;
+use super::pieces::{Pieces, SPARE_BYTES};
 
 /// Bytes of a page of most operating systems. With larger ones less is given back.
 const PAGE_BYTES: usize = 4 << 10;
@@ -206,7 +206,7 @@ impl LongRuns {
     /// Frees a run. It gives back a sixteenth more than that at most, and a step.
     pub fn release(&mut self, run: LongRun) {
         self.warm.add(run.range());
-        let warm_pages_max = self.used_pages() / WARM_SHARE;
+        let warm_pages_max = self.warm_pages_max();
         for calls in 0.. {
             let excess = self.warm.pages.saturating_sub(warm_pages_max);
             let run = match calls {
@@ -220,6 +220,10 @@ impl LongRuns {
             self.give_back(run.clone());
             self.cold.add(run);
         }
+    }
+
+    fn warm_pages_max(&self) -> u32 {
+        (self.used_pages() / WARM_SHARE).max((SPARE_BYTES / PAGE_BYTES) as u32)
     }
 
     /// Gives about `bytes_max` bytes back at once, with whatever lies in them. Returns how many,
@@ -271,7 +275,7 @@ impl LongRuns {
             end = run.end;
         }
         assert_eq!(end, self.pages);
-        assert!(self.warm.pages <= self.used_pages() / WARM_SHARE, "too much is warm");
+        assert!(self.warm.pages <= self.warm_pages_max(), "too much is warm");
     }
 
     fn used_pages(&self) -> u32 {

@@ -20,8 +20,12 @@ use memmap2::{Advice, MmapMut, MmapOptions, UncheckedAdvice};
 
 use super::prefetch::prefetch_at;
 
-/// Freed pieces that stay resident: one for so many in use.
+/// Freed pieces that stay resident: one for so many in use,
 const WARM_SHARE: usize = 32;
+/// or as many as have so many bytes. A lock or a drained queue is often alone on its page.
+const WARM_BYTES_MIN: usize = 64 << 10;
+/// What a user of longer pieces keeps resident for that reason.
+pub(super) const SPARE_BYTES: usize = 128 << 10;
 /// Bytes that are given back in one step when all are.
 const STEP_BYTES: usize = 1 << 20;
 
@@ -204,12 +208,17 @@ impl<const BYTES: usize, const REGION_BYTES: usize> Pieces<BYTES, REGION_BYTES> 
 
     /// Frees a piece.
     pub fn release(&mut self, number: u32) {
-        self.warm.push(number);
-        while self.warm.len() > self.in_use() / WARM_SHARE {
+        self.set_aside(number);
+        while self.warm.len() > (self.in_use() / WARM_SHARE).max(WARM_BYTES_MIN / BYTES) {
             let coldest = self.warm.swap_remove(0);
             self.give_back(coldest, 0, BYTES);
             self.cold.push(coldest);
         }
+    }
+
+    /// Frees a piece of which little is resident, and leaves it so.
+    pub fn set_aside(&mut self, number: u32) {
+        self.warm.push(number);
     }
 
     /// Without pieces in use. If there were few, the next ones need nothing of the system.
@@ -325,7 +334,20 @@ mod tests {
         assert_eq!(full, 1_000 * PIECE);
         numbers.iter().filter(|number| *number % 8 != 0).for_each(|number| pieces.release(*number));
         let sparse = resident(&pieces);
-        assert!(sparse <= full / 8 + full / 8 / WARM_SHARE, "{sparse} of {full} bytes");
+        assert!(sparse <= full / 8 + WARM_BYTES_MIN, "{sparse} of {full} bytes");
+    }
+
+    #[test]
+    fn a_few_pieces_stay_resident_also_where_none_is_in_use() {
+        let mut pieces = Pieces::<PIECE, REGION>::default();
+        let numbers: Vec<u32> = (0..20).map(|_| pieces.add()).collect();
+        for &number in &numbers {
+            pieces.get_mut(number).fill(1);
+            pieces.release(number);
+        }
+        assert_eq!(resident_bytes(pieces.rest(0)), WARM_BYTES_MIN);
+        let next = pieces.add();
+        assert_eq!(resident_bytes(pieces.get(next)), PIECE);
     }
 
     #[test]

@@ -66,7 +66,8 @@ impl Filled {
             assert!(self.runs.bytes(run, bytes) == vec![letter; bytes]);
         }
         let (used, resident) = (self.used_bytes(), self.resident_bytes());
-        assert!(resident <= used + used / 16, "{resident} bytes are resident for {used}");
+        let spare = (used / 16).max(SPARE_BYTES);
+        assert!(resident <= used + spare, "{resident} bytes are resident for {used}");
     }
 }
 
@@ -107,6 +108,16 @@ fn a_full_store_fills_the_pages_that_it_has_freed() {
     }
     assert!(missing < written / 20, "{missing} of {written} bytes needed new pages");
     assert!(filled.runs.pages <= 4 * REGION_PAGES, "{} pages of address space", filled.runs.pages);
+}
+
+#[test]
+fn a_value_that_comes_and_goes_alone_finds_its_pages_again_unless_it_is_very_long() {
+    for (bytes, missing) in [(SPARE_BYTES, 0), (2 * SPARE_BYTES, 2 * SPARE_BYTES)] {
+        let mut filled = Filled::new();
+        filled.add(bytes);
+        filled.remove(0);
+        assert_eq!(filled.add(bytes), missing);
+    }
 }
 
 #[test]
