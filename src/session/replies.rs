@@ -54,7 +54,7 @@ use output::Output;
 #[cfg(test)]
 pub use questions::QUESTIONS_MAX;
 use questions::{Answer, OWED_BYTES_MAX, Questions, Topic, weight_of, weight_of_keys};
-pub use questions::{TransactionWeight, fitting, has_room_beside};
+pub use questions::{TransactionWeight, fitting, has_room_beside, is_want_of_room};
 use stash::{Span, Stash};
 
 /// How the outcome of a request is put into words, with what the protocol needs for it.
@@ -538,17 +538,17 @@ impl ReplyQueue {
 
     /// Answers the transaction that has the number `sequence` with `reply`; or with what `refuse`
     /// appends, if the connection would owe too much with that and others. The shards have answered
-    /// with `answered_bytes`, whatever was kept of that.
+    /// with `answered_bytes`, whatever was kept of that, and one may have `had_no_room`.
     pub fn finish_transaction(
         &mut self,
         sequence: u32,
-        (reply, answered_bytes): (&[u8], usize),
+        (reply, answered_bytes, had_no_room): (&[u8], usize, bool),
         buffers: &mut BufferPool,
         refuse: impl FnOnce(&mut Vec<u8>),
     ) {
         let Some(slot) = self.slots.get(sequence.wrapping_sub(self.head) as usize) else { return };
         let (bytes, is_withheld) = (answered_bytes.max(reply.len()), reply.starts_with(b"-"));
-        let answer = Answer { bytes, is_withheld, had_no_room: false };
+        let answer = Answer { bytes, is_withheld, had_no_room };
         self.questions.settle(Topic::Other, slot.question_weight, answer, &mut self.share);
         self.labor.note_outcome(|| !answer.is_withheld);
         match has_room_beside(self.buffered_bytes(), reply.len()) {

@@ -20,7 +20,9 @@ use crate::commands::render::Shape;
 use crate::commands::{Execution, errors};
 use crate::pubsub::{PubSub, bytes_of};
 use crate::session::context::BufferPool;
-use crate::session::replies::{CALLED, ReplyQueue, TransactionWeight, has_room_beside};
+use crate::session::replies::{
+    CALLED, ReplyQueue, TransactionWeight, has_room_beside, is_want_of_room,
+};
 
 /// Transactions whose memory a core keeps: about as many as it answers in a busy turn.
 const SPARES_MAX: usize = 256;
@@ -99,6 +101,8 @@ struct Progress {
     answer_bytes: usize,
     /// Answers that were left out, since there was no room for them.
     dropped_bytes: usize,
+    /// Whether a shard had no room for its part, or for the answers.
+    had_no_room: bool,
     queued_count: usize,
     queued_bytes: usize,
     version: Version,
@@ -197,6 +201,7 @@ impl Commit {
             return self.aside.answer(&Reply { token, ..*reply }, value, buffers);
         };
         replies.settle(shard, self.progress.is_write);
+        self.progress.had_no_room |= is_want_of_room(reply.status);
         let answer_bytes = self.progress.answer_bytes + value.map_or(0, <[u8]>::len);
         match reply.status {
             Status::Ok if !has_room_beside(others_bytes, answer_bytes) => {
@@ -246,7 +251,8 @@ impl Commit {
         } else {
             self.take_replies(buffers, &mut out);
         }
-        replies.finish_transaction(sequence, (&out, answer_bytes + dropped_bytes), buffers, refuse);
+        let outcome = (&out[..], answer_bytes + dropped_bytes, self.progress.had_no_room);
+        replies.finish_transaction(sequence, outcome, buffers, refuse);
         buffers.give(out);
         self.retire(buffers);
     }

@@ -97,9 +97,14 @@ pub(super) struct Answer {
 impl Answer {
     /// One with this status, and so many bytes.
     pub fn of(status: Status, bytes: usize) -> Self {
-        let had_no_room = matches!(status, Status::Overloaded | Status::AnswersTooLong);
+        let had_no_room = is_want_of_room(status);
         Answer { bytes, is_withheld: status.class() != Class::Done, had_no_room }
     }
+}
+
+/// Whether a request has failed since there was no room for it, or for its answer.
+pub fn is_want_of_room(status: Status) -> bool {
+    matches!(status, Status::Overloaded | Status::AnswersTooLong)
 }
 
 /// What a transaction counts for.

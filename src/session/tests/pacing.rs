@@ -118,6 +118,18 @@ fn newcomers_hold_up_only_each_other() {
 }
 
 #[test]
+fn transactions_that_find_no_room_are_followed_by_no_more_at_a_time() {
+    let transactions = b"MULTI\r\nINCR k\r\nEXEC\r\n".repeat(20);
+    for (failure, taken) in [(Some(Status::Overloaded), 8), (None, 20)] {
+        let mut rig = Rig::new(PortKind::AnyCore);
+        rig.fail_with(failure);
+        rig.exchange(&transactions);
+        rig.feed(&transactions);
+        assert_eq!(rig.session.outstanding(), taken);
+    }
+}
+
+#[test]
 fn a_pipeline_of_reads_of_many_long_values_is_answered_whole() {
     let mut rig = Rig::new(PortKind::AnyCore);
     for key in 0..4 {
