@@ -139,6 +139,8 @@ pub(super) fn company(
 ) -> Company {
     let connection = &*execution.connection;
     match (spec.map(|spec| spec.name), &connection.transaction) {
+        // What is under way may find one of them.
+        (Some("exec"), Some(open)) if !open.absent.is_empty() => Company::Nothing,
         (Some("exec"), Some(open)) if open.has_scripts => Company::Scripts,
         (Some("exec"), Some(open))
             if connection.has_scripts() && may_pass_scripts(execution, open) =>

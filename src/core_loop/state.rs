@@ -383,6 +383,8 @@ impl State {
         while self.pass_wishes() {
             self.advance_scripts(began);
         }
+        // Who is dirty may be flushed before the turn's end, for the sake of listeners.
+        self.release_scripts();
     }
 
     /// Gives wishes for images to the cores that have the replicas. Returns whether this one has

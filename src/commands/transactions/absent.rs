@@ -48,6 +48,11 @@ fn needs_key(command: &Command<'_>) -> bool {
 }
 
 impl AbsentKeys {
+    /// Whether there are none.
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
     /// Notes that WATCH has found a key absent.
     pub(super) fn add(&mut self, key: &[u8]) {
         self.keys.insert(key.to_vec());
