@@ -9,17 +9,36 @@ use std::rc::Rc;
 
 use proto::notes::Call;
 use proto::resp::Version;
-use proto::resp::request::{Parsed, RequestParser};
+use proto::resp::request::{Arguments, Parsed, RequestParser};
 use shards::command::{Command, Operation};
 use shards::reply::{Replies, Reply, Token};
 use shards::request::{Request, RequestBatch};
 
-use crate::commands::{Execution, execute_now, table};
+use crate::commands::table::{self, CommandSpec};
+use crate::commands::{Execution, execute_now};
 use crate::pubsub::Asked;
 use crate::session::clients::ClientSlot;
 use crate::session::context::{BufferPool, SessionContext};
 use crate::session::resp::RespSettings;
 use crate::session::{Connection, PortKind};
+
+/// A request, and what was found out about it.
+#[derive(Clone, Copy)]
+pub struct ParsedRequest<'a> {
+    bytes: &'a [u8],
+    /// Its words.
+    pub arguments: Arguments<'a>,
+    /// The command that the first one names.
+    pub spec: Option<&'static CommandSpec>,
+}
+
+impl<'a> ParsedRequest<'a> {
+    /// The one that `parser` has just found in `bytes`.
+    pub fn new(bytes: &'a [u8], parser: &'a RequestParser) -> Self {
+        let arguments = parser.arguments(bytes);
+        ParsedRequest { bytes, arguments, spec: table::find(arguments.at(0)) }
+    }
+}
 
 /// A place for commands to run. See the module's description.
 #[derive(Debug)]
@@ -66,32 +85,38 @@ impl Aside {
 
     /// Carries out requests, one behind the other in `requests`.
     pub fn run(&mut self, mut requests: &[u8], context: &mut SessionContext<'_>) {
-        std::mem::swap(&mut context.pubsub.asked, &mut self.called);
-        while let Ok(Parsed::Request { consumed }) = self.parser.parse(requests, usize::MAX) {
+        let mut parser = std::mem::take(&mut self.parser);
+        while let Ok(Parsed::Request { consumed }) = parser.parse(requests, usize::MAX) {
             let (request, rest) = requests.split_at(consumed);
-            let mut context = SessionContext {
-                now: context.now,
-                requests: &mut self.asked,
-                cluster: context.cluster,
-                facts: context.facts,
-                clients: &mut *context.clients,
-                buffers: &mut *context.buffers,
-                scripts: &mut *context.scripts,
-                pubsub: &mut *context.pubsub,
-                waiting: &mut *context.waiting,
-                counters: &mut *context.counters,
-            };
-            let mut execution = Execution {
-                connection: &mut self.connection,
-                settings: &mut self.settings,
-                context: &mut context,
-                request,
-                only_reads: false,
-            };
-            let arguments = self.parser.arguments(requests);
-            execute_now(&mut execution, table::find(arguments.at(0)), arguments);
+            self.run_one(ParsedRequest::new(request, &parser), context);
             requests = rest;
         }
+        self.parser = parser;
+    }
+
+    /// Carries out one.
+    pub fn run_one(&mut self, request: ParsedRequest<'_>, context: &mut SessionContext<'_>) {
+        std::mem::swap(&mut context.pubsub.asked, &mut self.called);
+        let mut context = SessionContext {
+            now: context.now,
+            requests: &mut self.asked,
+            cluster: context.cluster,
+            facts: context.facts,
+            clients: &mut *context.clients,
+            buffers: &mut *context.buffers,
+            scripts: &mut *context.scripts,
+            pubsub: &mut *context.pubsub,
+            waiting: &mut *context.waiting,
+            counters: &mut *context.counters,
+        };
+        let mut execution = Execution {
+            connection: &mut self.connection,
+            settings: &mut self.settings,
+            context: &mut context,
+            request: request.bytes,
+            only_reads: false,
+        };
+        execute_now(&mut execution, request.spec, request.arguments);
         std::mem::swap(&mut context.pubsub.asked, &mut self.called);
     }
 
@@ -126,21 +151,22 @@ impl Aside {
         }
     }
 
-    /// Lets `run` carry out what was asked, and takes the replies that it adds.
+    /// Lets `run` carry out what was asked, and takes what it adds to the empty `replies`.
     pub fn carry_out(
         &mut self,
         buffers: &mut BufferPool,
+        replies: &mut Replies,
         mut run: impl FnMut(Token, &Command<'_>, &mut Replies),
     ) {
-        let mut replies = Replies::default();
         for request in self.asked() {
             let Some(command) = self.command_of(request) else { continue };
-            run(request.token, &command, &mut replies);
+            run(request.token, &command, replies);
         }
         self.asked.clear();
         for reply in &replies.headers {
             self.answer(reply, replies.value(reply), buffers);
         }
+        replies.clear();
     }
 
     /// Takes what came of something that was asked.

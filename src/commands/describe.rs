@@ -241,7 +241,7 @@ pub(super) fn keys_of<'a>(
         true if spec.group == Group::Geo => Ok((spec, geography::search::keys(command))),
         true => {
             let (counted, _) = scripts::keys_and_rest(count_place(spec), command)?;
-            Ok((spec, spec.keys.of(command).chain(counted).collect()))
+            Ok((spec, spec.keys.of(command).chain(counted.iter()).collect()))
         }
         false => Ok((spec, spec.keys.of(command).collect())),
     }

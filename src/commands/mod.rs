@@ -84,19 +84,7 @@ pub fn execute(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>) -> E
     let spec = table::find(arguments.at(0));
     let company = match execution.settings.next_command {
         NextCommand::Queue => transactions::company(execution, spec),
-        _ => spec.map_or(Company::Requests, |spec| match spec.flags.company() {
-            Company::Scripts if hyperloglog::counts_one(spec, arguments) => Company::Requests,
-            Company::Nothing if streams::reading::is_one_request(spec, arguments) => {
-                Company::Requests
-            }
-            Company::Requests
-                if execution.connection.has_scripts()
-                    && scripts::may_be_passed_by(execution, spec, arguments) =>
-            {
-                Company::All
-            }
-            company => company,
-        }),
+        _ => spec.map_or(Company::Requests, |spec| company(execution, spec, arguments)),
     };
     if execution.connection.must_wait(company) {
         return Executed::Barred;
@@ -111,6 +99,18 @@ pub fn execute(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>) -> E
     }
     execute_now(execution, spec, arguments);
     Executed::Done(spec.map(|spec| spec.name))
+}
+
+/// Beside what a command may run that is not queued for a transaction.
+#[inline]
+fn company(execution: &Execution<'_, '_>, spec: &CommandSpec, arguments: Arguments<'_>) -> Company {
+    match spec.flags.company() {
+        Company::Scripts if !hyperloglog::counts_one(spec, arguments) => Company::Scripts,
+        Company::Nothing if !streams::reading::is_one_request(spec, arguments) => Company::Nothing,
+        _ if !execution.connection.has_scripts() => Company::All,
+        _ if scripts::may_be_passed_by(execution, spec, arguments) => Company::All,
+        _ => Company::Requests,
+    }
 }
 
 /// The same, whatever is under way. `spec` is what the first word stands for.

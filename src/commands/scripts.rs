@@ -28,6 +28,7 @@ use proto::slot;
 use shards::ids::{Nanos, ShardId};
 use shards::transaction::TRANSACTION_COMMANDS_MAX;
 
+use crate::commands::describe::keys_of;
 use crate::commands::render::Shape;
 use crate::commands::table::{CommandSpec, MOVABLE_KEYS, READ, WRITE};
 use crate::commands::{Execution, errors};
@@ -105,8 +106,6 @@ pub(super) fn help(execution: &mut Execution<'_, '_>, _: Arguments<'_>) {
     execution.help("SCRIPT");
 }
 
-type Words<'a> = Vec<&'a [u8]>;
-
 /// Where EVAL has the number of its keys.
 const COUNT_PLACE: usize = 2;
 
@@ -117,25 +116,24 @@ const COUNT_PLACE: usize = 2;
 pub(super) fn keys_and_rest<'a>(
     place: usize,
     arguments: Arguments<'a>,
-) -> Result<(Words<'a>, Words<'a>), &'static str> {
+) -> Result<(Arguments<'a>, Arguments<'a>), &'static str> {
     let count = parse_integer(arguments.at(place)).ok_or(errors::NOT_AN_INTEGER)?;
     let count = usize::try_from(count).map_err(|_| "ERR Number of keys can't be negative")?;
-    let mut keys: Vec<_> = arguments.iter().skip(place + 1).collect();
-    if count > keys.len() {
+    let words = arguments.from(place + 1);
+    if count > words.len() {
         return Err("ERR Number of keys can't be greater than number of args");
     }
-    let rest = keys.split_off(count);
-    Ok((keys, rest))
+    Ok((words.before(count), words.from(count)))
 }
 
 /// Puts the script of a client into the line of its shard.
 fn run(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>, script: (Digest, Text)) {
-    let keys = match keys_and_rest(COUNT_PLACE, arguments) {
-        Ok((keys, _)) => keys,
+    let keys: Vec<_> = match keys_and_rest(COUNT_PLACE, arguments) {
+        Ok((keys, _)) => keys.iter().collect(),
         Err(text) => return execution.error(text),
     };
-    let may_write = !arguments.at(0).to_ascii_lowercase().ends_with(b"_ro")
-        && !header::forbids_writes(&script.1);
+    let only_reads = matches!(arguments.at(0), [.., b'_', b'r' | b'R', b'o' | b'O']);
+    let may_write = !only_reads && !header::forbids_writes(&script.1);
     let program = Program::Script { script, may_write };
     add_program(execution, &keys, execution.request.to_vec(), program);
 }
@@ -160,7 +158,7 @@ pub(super) fn add_program(
         shard,
         request,
         program,
-        keys: keys.iter().map(|key| key.to_vec()).collect(),
+        keys: keys.iter().map(|&key| key.into()).collect(),
         version: execution.settings.version,
         began: Nanos(0),
         number: 0,
@@ -177,12 +175,15 @@ pub(super) fn may_be_passed_by(
     spec: &CommandSpec,
     arguments: Arguments<'_>,
 ) -> bool {
-    let is_about_keys = spec.flags.has(READ) || spec.flags.has(WRITE);
-    if !is_about_keys || spec.keys.first == 0 || spec.flags.has(MOVABLE_KEYS) {
-        return matches!(spec.name, "multi" | "ping" | "echo");
+    if !(spec.flags.has(READ) || spec.flags.has(WRITE)) {
+        return matches!(spec.name, "multi" | "ping" | "echo" | "time");
     }
-    let is_taken = |key| execution.connection.has_script_on(slot::slot_of(key));
-    execution.context.cluster.shard_count() > 1 && !spec.keys.of(arguments).any(is_taken)
+    let is_free = |key| !execution.connection.has_script_on(slot::slot_of(key));
+    match spec.flags.has(MOVABLE_KEYS) {
+        _ if execution.context.cluster.shard_count() == 1 => false,
+        true => keys_of(arguments).is_ok_and(|(_, keys)| keys.into_iter().all(is_free)),
+        false => spec.keys.first > 0 && spec.keys.of(arguments).all(is_free),
+    }
 }
 
 /// The shard of all keys, or that of none; `None` after an error was answered.

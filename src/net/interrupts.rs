@@ -1,11 +1,12 @@
-//! Interrupts a thread's system calls now and then, so that none lasts for ever.
+//! Interrupts a thread now and then, so that neither a system call nor a script lasts for ever.
 //!
 //! A timer of the kernel sends the thread a signal whose handler does nothing. A wait for io_uring
 //! completions returns then, and its caller looks again at what there is to do. Other system calls
 //! are restarted by the kernel.
 //!
 //! The signal is SIGURG, which nothing else here uses and which is ignored by default: one that
-//! comes late, to a thread without its timer, does no harm.
+//! comes late, to a thread without its timer, does no harm. Timers of processor time send
+//! SIGVTALRM, whose handler stays for the same reason.
 
 use std::io;
 use std::time::Duration;
@@ -16,6 +17,9 @@ pub struct Interrupts {
     timer: libc::timer_t,
 }
 
+/// What is called with a signal, between any two instructions of its thread.
+type Handler = extern "C" fn(libc::c_int);
+
 extern "C" fn do_nothing(_signal: libc::c_int) {}
 
 impl Interrupts {
@@ -24,16 +28,34 @@ impl Interrupts {
     /// # Errors
     /// If the kernel gives no timer.
     pub fn start(interval: Duration) -> io::Result<Self> {
-        handle_signal()?;
+        Self::on(libc::CLOCK_MONOTONIC, interval, libc::SIGURG, do_nothing)
+    }
+
+    /// Calls `handler` whenever this thread has worked for `interval`, so never while it sleeps.
+    /// All threads have the same handler, which must neither allocate nor lock.
+    ///
+    /// # Errors
+    /// If the kernel gives no timer.
+    pub fn of_work(interval: Duration, handler: Handler) -> io::Result<Self> {
+        Self::on(libc::CLOCK_THREAD_CPUTIME_ID, interval, libc::SIGVTALRM, handler)
+    }
+
+    fn on(
+        clock: libc::clockid_t,
+        interval: Duration,
+        signal: libc::c_int,
+        handler: Handler,
+    ) -> io::Result<Self> {
+        handle_signal(signal, handler)?;
         // SAFETY: the structure is plain numbers and pointers, for which zeroes are valid values.
         let mut event: libc::sigevent = unsafe { std::mem::zeroed() };
         event.sigev_notify = libc::SIGEV_THREAD_ID;
-        event.sigev_signo = libc::SIGURG;
+        event.sigev_signo = signal;
         // SAFETY: a plain system call without arguments.
         event.sigev_notify_thread_id = unsafe { libc::gettid() };
         let mut timer = std::ptr::null_mut();
         // SAFETY: both pointers are valid for the call.
-        check(unsafe { libc::timer_create(libc::CLOCK_MONOTONIC, &mut event, &mut timer) })?;
+        check(unsafe { libc::timer_create(clock, &mut event, &mut timer) })?;
         let interrupts = Interrupts { timer };
         let every = libc::timespec {
             tv_sec: interval.as_secs() as libc::time_t,
@@ -55,13 +77,20 @@ impl Drop for Interrupts {
 }
 
 /// Gives the signal a handler: one that is ignored interrupts nothing.
-fn handle_signal() -> io::Result<()> {
+fn handle_signal(signal: libc::c_int, handler: Handler) -> io::Result<()> {
     // SAFETY: the structure is plain numbers and a set of bits, for which zeroes are valid values.
     let mut action: libc::sigaction = unsafe { std::mem::zeroed() };
-    action.sa_sigaction = do_nothing as extern "C" fn(libc::c_int) as libc::sighandler_t;
+    action.sa_sigaction = handler as libc::sighandler_t;
     action.sa_flags = libc::SA_RESTART;
     // SAFETY: the action is valid for the call, and its handler may run at any time.
-    check(unsafe { libc::sigaction(libc::SIGURG, &action, std::ptr::null_mut()) })
+    check(unsafe { libc::sigaction(signal, &action, std::ptr::null_mut()) })?;
+    // Whoever started the process may have left it blocked.
+    let mut signals = action.sa_mask;
+    // SAFETY: the set is valid for both calls.
+    check(unsafe {
+        libc::sigaddset(&mut signals, signal);
+        libc::pthread_sigmask(libc::SIG_UNBLOCK, &signals, std::ptr::null_mut())
+    })
 }
 
 /// What a system call came to that returns nothing but whether it was carried out.

@@ -1,22 +1,18 @@
 //! How long a script may take.
 //!
-//! Nobody else on the core is heard meanwhile. Lua asks after every few instructions whether its
+//! Nobody else on the core is heard meanwhile. An [alarm](super::alarm) lets Lua ask whether its
 //! [time](super::time_limits) is up. It cannot ask within a function of its library, and most of
 //! those take as long as what they are given, which the limit of memory bounds. But a pattern can
 //! take longer than anybody lives: each repetition tries all lengths, for each length of those
-//! before it. So how long it takes at worst is estimated beforehand.
+//! before it. So how long a search takes at worst is estimated beforehand.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use mlua::{HookTriggers, Lua, VmState};
-
 use super::time_limits::ProcessorDeadline;
 
-/// After how many instructions of Lua the clock is looked at. One of them may copy megabytes.
-const INSTRUCTIONS_PER_LOOK: u32 = 16;
-/// Steps that the patterns of a run may take at worst: a tenth of a second.
+/// Steps that one search may take at worst: a tenth of a second.
 const PATTERN_STEPS_MAX: u64 = 50_000_000;
 /// Repetitions in one pattern. Lua's matcher calls itself for each, on the stack of the core.
 const REPETITIONS_MAX: u32 = 200;
@@ -29,55 +25,41 @@ const JUMPS_MAX: usize = 8_192;
 /// What a run has left. The runs of a core share one, which each begins anew.
 #[derive(Clone, Debug, Default)]
 pub struct Budget {
-    pattern_steps: Rc<Cell<u64>>,
     deadline: Rc<RefCell<Option<ProcessorDeadline>>>,
 }
 
 impl Budget {
-    /// Begins a run, which ends with an error when its time is over. Whoever catches that in Lua is
-    /// ended at the next instruction.
-    pub fn begin(&self, lua: &Lua, time: Duration) -> mlua::Result<()> {
-        self.pattern_steps.set(0);
+    /// Begins a run that may take so much processor time.
+    pub fn begin(&self, time: Duration) {
         self.deadline.replace_with(|former| Some(ProcessorDeadline::following(*former, time)));
-        let budget = self.clone();
-        let is_over = || mlua::Error::runtime("ERR the script takes too long and was ended");
-        let triggers = |count| HookTriggers::new().every_nth_instruction(count);
-        lua.set_global_hook(triggers(INSTRUCTIONS_PER_LOOK), move |lua, _| {
-            if !budget.is_over() {
-                return Ok(VmState::Continue);
-            }
-            lua.set_global_hook(triggers(1), move |_, _| Err(is_over()))?;
-            Err(is_over())
-        })
     }
 
     /// Whether the run has taken as long as it may.
     pub fn is_over(&self) -> bool {
         self.deadline.borrow_mut().as_mut().is_some_and(ProcessorDeadline::has_passed)
     }
+}
 
-    /// Charges for a search of `pattern`, which may be plain text, in one of so many bytes, and for
-    /// putting `replacement` in every place.
-    pub fn charge(
-        &self,
-        pattern: &[u8],
-        is_plain: bool,
-        text_len: usize,
-        replacement: &[u8],
-    ) -> mlua::Result<()> {
-        let steps = match is_plain {
-            true => text_len as u64 * (1 + pattern.len() as u64 / 16),
-            false => steps_at_worst(pattern, text_len),
-        };
-        let captures = replacement.iter().filter(|&&byte| byte == b'%').count() as u64;
-        let steps = steps.saturating_add((text_len as u64 + 1) * captures * CAPTURE_STEPS);
-        let steps = self.pattern_steps.get().saturating_add(steps);
-        self.pattern_steps.set(steps);
-        match steps <= PATTERN_STEPS_MAX {
-            true => Ok(()),
-            false => Err(mlua::Error::runtime(
-                "ERR this pattern may take too long in a text of this length",
-            )),
+/// Looks whether there is time to search for `pattern`, which may be plain text, in one of so many
+/// bytes, and to put `replacement` in every place. If so, there is for any shorter text.
+///
+/// # Errors
+/// If not.
+pub fn admit_search(
+    pattern: &[u8],
+    is_plain: bool,
+    text_len: usize,
+    replacement: &[u8],
+) -> mlua::Result<()> {
+    let steps = match is_plain {
+        true => text_len as u64 * (1 + pattern.len() as u64 / 16),
+        false => steps_at_worst(pattern, text_len),
+    };
+    let captures = replacement.iter().filter(|&&byte| byte == b'%').count() as u64;
+    match steps.saturating_add((text_len as u64 + 1) * captures * CAPTURE_STEPS) {
+        ..=PATTERN_STEPS_MAX => Ok(()),
+        _ => {
+            Err(mlua::Error::runtime("ERR this pattern may take too long in a text of this length"))
         }
     }
 }

@@ -10,7 +10,9 @@
 //!
 //! What it does not do: `bit`, `struct` and `cmsgpack`, RESP3 within scripts, functions (FCALL).
 
+mod alarm;
 mod budget;
+mod calls;
 pub mod header;
 mod json;
 pub mod library;
@@ -18,17 +20,21 @@ mod memory;
 pub mod time_limits;
 mod values;
 
+use std::time::Duration;
+
 use ahash::AHashMap;
 use mlua::chunk::ChunkMode;
 use mlua::state::{GcIncParams, GcMode};
-use mlua::{Function, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value};
-use proto::resp::{Version, encode};
+use mlua::{Function, Lua, LuaOptions, LuaString, StdLib, Table, Value};
+use proto::resp::Version;
+use proto::resp::request::Arguments;
 
+use alarm::Alarm;
 use budget::Budget;
 use library::{Digest, digest_of};
 use memory::MEMORY_BYTES_MAX;
 use time_limits::TimeLimits;
-use values::{Fields, Writer, to_lua};
+use values::{Fields, Writer};
 
 /// With more than this the garbage of a script is collected when it has ended: Lua would wait until
 /// there is twice as much, which might never fit.
@@ -49,7 +55,7 @@ const COMPILED_BYTES_MAX: usize = 2 << 20;
 pub struct Scripts {
     /// How long they may run.
     pub time_limits: TimeLimits,
-    machine: Option<Machine>,
+    machine: Option<Box<Machine>>,
 }
 
 #[derive(Debug)]
@@ -60,6 +66,7 @@ struct Machine {
     /// Runs a script: returns whether it came to its end, and its result or error.
     guard: Function,
     budget: Budget,
+    alarm: Alarm,
     fields: Fields,
     compiled: AHashMap<Digest, Function>,
     /// Length of their texts.
@@ -70,9 +77,9 @@ struct Machine {
 #[derive(Clone, Copy, Debug)]
 pub struct Given<'a> {
     /// `KEYS`
-    pub keys: &'a [&'a [u8]],
+    pub keys: Arguments<'a>,
     /// `ARGV`
-    pub arguments: &'a [&'a [u8]],
+    pub arguments: Arguments<'a>,
     /// The protocol that the reply is for.
     pub version: Version,
 }
@@ -80,7 +87,7 @@ pub struct Given<'a> {
 impl Given<'_> {
     /// What it takes in Lua, at most.
     fn bytes_max(&self) -> usize {
-        let words = self.keys.iter().chain(self.arguments);
+        let words = self.keys.iter().chain(self.arguments.iter());
         words.map(|word| word.len() + STRING_HEAD_BYTES).sum()
     }
 }
@@ -108,32 +115,7 @@ impl Scripts {
         let function = self.function(digest, text)?;
         let time = self.time_limits.script;
         let machine = self.machine()?;
-        let (lua, fields) = (&machine.lua, &machine.fields);
-        let [mut request, mut reply] = [USUAL_BYTES; 2].map(Vec::with_capacity);
-        let invoke = move |lua: &Lua, words: MultiValue| {
-            reply.clear();
-            match write_request(&words, &mut request) {
-                Ok(()) => call(&request, &mut reply),
-                Err(text) => encode::error(&mut reply, text.as_bytes()),
-            }
-            to_lua(lua, fields, &reply)
-        };
-        let reply = lua.scope(|scope| {
-            let run = memory::making(lua, given.bytes_max(), || {
-                let invoke = scope.create_function_mut(invoke)?;
-                Ok((function, invoke, strings(lua, given.keys)?, strings(lua, given.arguments)?))
-            })?;
-            machine.budget.begin(lua, time)?;
-            let outcome = machine.guard.call::<(bool, Value)>(run);
-            lua.remove_hook();
-            let (has_ended, value) = outcome?;
-            if !has_ended {
-                return Ok(Err(text_of(&value)));
-            }
-            let mut reply = Writer::new(given.version, &machine.budget);
-            reply.reply(&value, fields)?;
-            Ok(Ok(reply.into_bytes()))
-        });
+        let reply = calls::carried_out_by(&mut call, || machine.run(&function, given, time));
         self.tidy_up();
         reply
             .unwrap_or_else(|error| Err(describe(&error)))
@@ -142,7 +124,7 @@ impl Scripts {
 
     /// Sees to it that the next script has memory, whatever this one has left.
     fn tidy_up(&mut self) {
-        let Some(Machine { lua, .. }) = &self.machine else { return };
+        let Some(Machine { lua, .. }) = self.machine.as_deref() else { return };
         if lua.used_memory() <= MEMORY_BYTES_KEPT {
             return;
         }
@@ -178,16 +160,11 @@ impl Scripts {
     fn machine(&mut self) -> Result<&mut Machine, String> {
         if self.machine.is_none() {
             let machine = Machine::new().map_err(|error| format!("ERR no Lua: {error}"))?;
-            self.machine = Some(machine);
+            self.machine = Some(Box::new(machine));
         }
-        self.machine.as_mut().ok_or_else(|| "ERR no Lua".to_owned())
+        self.machine.as_deref_mut().ok_or_else(|| "ERR no Lua".to_owned())
     }
 }
-
-/// Room for the request of a call, and for its reply.
-const USUAL_BYTES: usize = 256;
-const LONG_WORDS: &str = "ERR the arguments of this call are too long together";
-const WRONG_WORDS: &str = "ERR Lua redis lib command arguments must be strings or integers";
 
 impl Machine {
     fn new() -> mlua::Result<Self> {
@@ -214,45 +191,45 @@ impl Machine {
         host.set("cjson", cjson)?;
         let sha1hex = |_: &Lua, text: LuaString| Ok(digest_of(&text.as_bytes()).to_string());
         host.set("sha1hex", lua.create_function(sha1hex)?)?;
-        let charged = budget.clone();
-        let charge = move |_: &Lua, search: (LuaString, LuaString, bool, LuaString)| {
+        let admit_search = |_: &Lua, search: (LuaString, LuaString, bool, LuaString)| {
             let (text, pattern, is_plain, replacement) = search;
             let text_len = text.as_bytes().len();
-            charged.charge(&pattern.as_bytes(), is_plain, text_len, &replacement.as_bytes())
+            budget::admit_search(&pattern.as_bytes(), is_plain, text_len, &replacement.as_bytes())
         };
-        host.set("charge", lua.create_function(charge)?)?;
+        host.set("admit_search", lua.create_function(admit_search)?)?;
+        host.set("invoke", calls::function(&lua)?)?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=prelude");
         let (world, guard) = prelude.call(host)?;
         let (fields, compiled) = (Fields::new(&lua)?, AHashMap::new());
-        Ok(Machine { lua, world, guard, budget, fields, compiled, compiled_bytes: 0 })
+        let alarm = Alarm::new(&lua, budget.clone())?;
+        Ok(Machine { lua, world, guard, budget, alarm, fields, compiled, compiled_bytes: 0 })
+    }
+
+    /// The reply of a script, or the text of the error that it has raised.
+    fn run(
+        &self,
+        script: &Function,
+        given: Given<'_>,
+        time: Duration,
+    ) -> mlua::Result<Result<Vec<u8>, String>> {
+        let lua = &self.lua;
+        let run = memory::making(lua, given.bytes_max(), || {
+            Ok((script, strings(lua, given.keys)?, strings(lua, given.arguments)?))
+        })?;
+        self.budget.begin(time);
+        let (has_ended, value) = self.alarm.watch(|| self.guard.call::<(bool, Value)>(run))?;
+        if !has_ended {
+            return Ok(Err(text_of(&value)));
+        }
+        let mut reply = Writer::new(given.version, &self.budget);
+        reply.reply(&value, &self.fields)?;
+        Ok(Ok(reply.into_bytes()))
     }
 }
 
 /// A table of strings.
-fn strings(lua: &Lua, texts: &[&[u8]]) -> mlua::Result<Table> {
+fn strings(lua: &Lua, texts: Arguments<'_>) -> mlua::Result<Table> {
     lua.create_sequence_from(texts.iter().map(LuaString::wrap))
-}
-
-/// Lets `request` be the one in RESP that the words of `redis.call` make.
-///
-/// # Errors
-/// The text of an error reply, if they make none.
-fn write_request(words: &MultiValue, request: &mut Vec<u8>) -> Result<(), &'static str> {
-    request.clear();
-    encode::array(request, words.len());
-    for word in words {
-        match word {
-            Value::String(text) => encode::bulk(request, &text.as_bytes()),
-            Value::Integer(number) => encode::bulk(request, number.to_string().as_bytes()),
-            Value::Number(number) => encode::bulk(request, number.to_string().as_bytes()),
-            _ => return Err(WRONG_WORDS),
-        }
-        // Lua keeps a string once, however often it is named.
-        if request.len() > MEMORY_BYTES_MAX {
-            return Err(LONG_WORDS);
-        }
-    }
-    if words.is_empty() { Err(WRONG_WORDS) } else { Ok(()) }
 }
 
 /// What a script was ended with, as the text of an error reply.

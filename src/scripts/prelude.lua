@@ -4,6 +4,7 @@
 -- and returns its error like a value.
 
 local host = ...
+local pcall, rawget, select, type = pcall, rawget, select, type
 
 local is_sealed = {}
 
@@ -30,15 +31,29 @@ for _, name in ipairs({ "remove", "sort", "foreachi" }) do
   end
 end
 
--- One comparison may take milliseconds, so each is an instruction of Lua.
+-- Nothing ends a sort that calls no function. It may take the square of its length, and one
+-- comparison of strings milliseconds. So only few numbers or short strings are left to it.
+local QUICK_SORT_LENGTH_MAX, QUICK_SORT_BYTES_MAX = 512, 64
+
+local function is_quickly_sorted(list)
+  if type(list) ~= "table" or #list > QUICK_SORT_LENGTH_MAX then return false end
+  -- Whatever else there is fails at its first comparison, which is with a number.
+  if type(rawget(list, 1)) == "number" then return true end
+  for place = 1, #list do
+    local text = rawget(list, place)
+    if type(text) ~= "string" or #text > QUICK_SORT_BYTES_MAX then return false end
+  end
+  return true
+end
+
 local sort = table.sort
 local function is_less(left, right) return left < right end
 function table.sort(list, order)
-  if type(order) ~= "function" then return sort(list, order == nil and is_less or order) end
-  return sort(list, function(left, right) return (order(left, right)) end)
+  if order == nil and not is_quickly_sorted(list) then order = is_less end
+  return sort(list, order)
 end
 
-local insert, select = table.insert, select
+local insert = table.insert
 function table.insert(list, ...)
   -- Of what scripts have, it alone adds to a table without asking its metatable.
   if is_sealed[list] then error(READ_ONLY, 2) end
@@ -58,17 +73,38 @@ local function handled(handler, has_ended, ...)
 end
 local function xpcall(work, handler) return handled(handler, pcall(work)) end
 
--- No instruction of Lua ends while these search.
+-- Nothing ends these while they search, so the host is asked before. That takes longer than most
+-- searches. So each keeps, by pattern, the longest text that was admitted and with what else.
+local ADMITTED_MAX, ADMITTED_BYTES_MAX = 256, 256
+
+local function is_short(text) return type(text) == "string" and #text <= ADMITTED_BYTES_MAX end
+
 for _, name in ipairs({ "find", "match", "gmatch", "gfind", "gsub" }) do
-  local search = string[name]
-  string[name] = function(text, pattern, ...)
-    local is_plain = name == "find" and select(2, ...)
-    local replacement = name == "gsub" and type((...)) == "string" and (...) or ""
+  local search, lengths, manners, count = string[name], {}, {}, 0
+  local function admit(text, pattern, manner)
     -- For these two it is no anchor, and stands for itself.
     local has_caret = (name == "gmatch" or name == "gfind") and string.sub(pattern, 1, 1) == "^"
-    host.charge(text, has_caret and "%" .. pattern or pattern, is_plain and true or false,
-      replacement)
-    return search(text, pattern, ...)
+    local replacement = manner == true and "" or manner
+    host.admit_search(text, has_caret and "%" .. pattern or pattern, manner == true, replacement)
+    if type(text) ~= "string" or not (is_short(pattern) and is_short(replacement)) then return end
+    if count >= ADMITTED_MAX then
+      -- A script may be ended between any two instructions: a manner is there only with its length.
+      manners = {}
+      lengths, count = {}, 0
+    end
+    count = count + 1
+    manners[pattern] = nil
+    lengths[pattern] = #text
+    manners[pattern] = manner
+  end
+  string[name] = function(text, pattern, third, fourth)
+    -- True for a search of plain text, or else the text that replaces what is found.
+    local manner = name == "find" and fourth and true
+      or name == "gsub" and type(third) == "string" and third or ""
+    if manners[pattern] ~= manner or type(text) ~= "string" or #text > lengths[pattern] then
+      admit(text, pattern, manner)
+    end
+    return search(text, pattern, third, fourth)
   end
 end
 
@@ -80,7 +116,7 @@ function string.rep(text, times) return text == "" and "" or repeated(text, time
 getmetatable("").__metatable = false
 
 -- Carries out a command for the script that runs: returns its reply, and whether that is an error.
-local invoke
+local invoke = host.invoke
 
 local function nothing() end
 
@@ -126,8 +162,7 @@ setmetatable(base, { __index = no_global })
 
 local world = setmetatable({}, { __index = base, __newindex = no_new_global, __metatable = false })
 
-local function run(script, invoke_for_it, keys, arguments)
-  invoke = invoke_for_it
+local function run(script, keys, arguments)
   world.KEYS = keys
   world.ARGV = arguments
   local has_ended, value = pcall(script)

@@ -1,19 +1,33 @@
 //! What scripts may do, and what becomes of values on their way into Lua and out of it.
 
+use proto::resp::encode;
+use proto::resp::request::RequestParser;
+
 use super::*;
 
 fn unhurried() -> Scripts {
     Scripts { time_limits: TimeLimits::AMPLE, ..Scripts::default() }
 }
 
-/// Runs a script whose commands answer with the request's first argument, as it is in RESP.
 fn run(scripts: &mut Scripts, text: &str) -> Result<String, String> {
+    run_with(scripts, text, b"a1")
+}
+
+/// Runs a script whose commands answer with the request's first argument, as it is in RESP; but
+/// for `words`, which answers with the request.
+fn run_with(scripts: &mut Scripts, text: &str, argument: &[u8]) -> Result<String, String> {
     let call = |request: &[u8], reply: &mut Vec<u8>| {
-        let mut parser = proto::resp::request::RequestParser::default();
+        let mut parser = RequestParser::default();
         parser.parse(request, usize::MAX).expect("a request");
-        reply.extend_from_slice(parser.arguments(request).get(1).unwrap_or(b"+OK\r\n"));
+        let words = parser.arguments(request);
+        let first = words.get(1).unwrap_or(b"+OK\r\n");
+        reply.extend_from_slice(if words.at(0) == b"words" { request } else { first });
     };
-    let given = Given { keys: &[b"k1", b"k2"], arguments: &[b"a1"], version: Version::Resp2 };
+    let (mut request, mut parser) = (Vec::new(), RequestParser::default());
+    encode::request(&mut request, &[b"k1", b"k2", argument]);
+    parser.parse(&request, usize::MAX).expect("a request");
+    let words = parser.arguments(&request);
+    let given = Given { keys: words.before(2), arguments: words.from(2), version: Version::Resp2 };
     let text = text.as_bytes();
     let reply = scripts.run((digest_of(text), text), given, call);
     reply.map(|reply| String::from_utf8_lossy(&reply).replace("\r\n", " "))
@@ -152,11 +166,120 @@ fn a_script_that_never_ends_is_ended_and_the_next_one_runs() {
     }
 }
 
-/// Only in Lua is the time looked at. An error tells where it arose.
+/// Each call takes milliseconds, so a million of them an hour. The second catches its errors.
 #[test]
-fn a_sort_compares_in_lua_so_that_it_can_be_ended() {
-    let error = run(&mut unhurried(), "table.sort({1, 'a'})").expect_err("they have no order");
-    assert!(error.contains("prelude:") && error.contains("attempt to compare"), "{error}");
+fn a_script_is_ended_within_a_loop_of_the_library() {
+    for replacement in [
+        "string.gmatch(('a'):rep(1e3), '.-x')",
+        "setmetatable({('x'):rep(1e3):rep(4e3), type}, {__index = pcall, __call = cjson.encode})",
+    ] {
+        let (done, outcome) = std::sync::mpsc::channel();
+        let text = format!("return string.gsub(('a'):rep(1e3):rep(1e3), '.', {replacement})");
+        std::thread::spawn(move || done.send(run(&mut Scripts::default(), &text)));
+        let outcome = outcome.recv_timeout(Duration::from_secs(60)).expect("it ends");
+        let error = outcome.expect_err(replacement);
+        assert!(error.starts_with("ERR the script takes too long"), "{error}");
+    }
+}
+
+/// An error of the host has a finalizer, which is called while a reply or JSON becomes a value.
+#[test]
+fn a_script_whose_calls_are_as_deep_as_can_be_keeps_its_limit_of_memory() {
+    let mut scripts = unhurried();
+    for call in ["redis.call('x')", "cjson.decode('[]')"] {
+        let text = format!(
+            "local _, garbage = pcall(cjson.decode, '[') \
+             local function dive() \
+               if not pcall(dive) and garbage then garbage = nil for i = 1, 2e4 do {call} end end \
+             end dive() return #('x'):rep(1e3):rep(6e4)"
+        );
+        assert!(run(&mut scripts, &text).expect_err(call).contains("memory"));
+        assert_eq!(run(&mut scripts, "return redis.call('x')").as_deref(), Ok("+OK "));
+    }
+}
+
+/// It would come to its end before the count of instructions lets anybody look at the clock.
+#[test]
+fn a_script_is_ended_between_few_instructions_that_are_long() {
+    let text = "local s = ('\\0'):rep(1e3):rep(2e3) for i = 1, 1000 do local _ = s < s end";
+    let error = run(&mut Scripts::default(), text).expect_err(text);
+    assert!(error.starts_with("ERR the script takes too long"), "{error}");
+}
+
+/// Only between calls is the time looked at. An error tells where it arose.
+#[test]
+fn a_sort_that_may_take_long_compares_in_lua_so_that_it_can_be_ended() {
+    for (list, is_in_lua) in [
+        ("{1, 'a'}", false),
+        ("{'a', 1}", true),
+        ("{1, 'a', (('x'):rep(510)):byte(1, -1)}", false),
+        ("{1, 'a', (('x'):rep(511)):byte(1, -1)}", true),
+    ] {
+        let error = run(&mut unhurried(), &format!("table.sort({list})")).expect_err(list);
+        assert!(error.contains("attempt to compare"), "{error}");
+        assert_eq!(error.contains("prelude:"), is_in_lua, "{list}: {error}");
+    }
+}
+
+#[test]
+fn searches_that_are_quick_are_not_refused_for_their_number() {
+    let text = "local n = 0 for i = 1, 1000 do \
+                n = n + #(' ' .. ('x'):rep(100)):match('^%s*(.-)%s*$') end return n";
+    assert_eq!(run(&mut unhurried(), text).as_deref(), Ok(":100000 "));
+}
+
+#[test]
+fn a_pattern_that_was_admitted_is_refused_where_it_may_take_longer() {
+    for (admitted, refused) in [
+        ("('x'):find('.-x')", "long:find('.-x')"),
+        ("long:find('.-x', 1, true)", "long:find('.-x')"),
+        ("long:match('^.-x')", "long:gmatch('^.-x')"),
+        ("long:gsub('y', '')", "long:gsub('y', ('%0'):rep(128))"),
+    ] {
+        let mut scripts = unhurried();
+        let mut search =
+            |call| run(&mut scripts, &format!("local long = ('x'):rep(1e5) return {call}"));
+        search(admitted).expect(admitted);
+        assert!(search(refused).expect_err(refused).contains("this pattern may take too long"));
+    }
+}
+
+#[test]
+fn patterns_that_were_admitted_take_little_memory() {
+    let mut scripts = unhurried();
+    for (count, bytes) in [(20_000, 200), (200, 20_000)] {
+        let text = format!("for i = 1, {count} do string.find('', ('x'):rep({bytes}) .. i) end");
+        run(&mut scripts, &text).expect("all are admitted");
+        let lua = &scripts.machine.as_ref().expect("the machine is kept").lua;
+        lua.gc_collect().expect("collected");
+        assert!(lua.used_memory() < 1 << 20, "{count} of {bytes} bytes");
+    }
+}
+
+#[test]
+fn numbers_reach_commands_with_all_their_digits() {
+    let text = "return table.concat(redis.call('words', 0, 9, 10, -1, -10, 2 ^ 53, -2 ^ 63, 0.1, \
+                1798761600.123456, 1e-5, 1e-7, 1e19, -1 / 0), ' ', 2)";
+    let words = " 0 9 10 -1 -10 9007199254740992 -9223372036854775808 0.1 1798761600.123456 \
+                 0.00001 0.0000001 10000000000000000000 -inf ";
+    let reply = run(&mut unhurried(), text).expect("a reply");
+    assert!(reply.ends_with(words), "{reply}");
+}
+
+#[test]
+fn a_table_is_an_array_in_json_if_it_has_nothing_but_elements_without_gaps() {
+    let mut scripts = unhurried();
+    for (table, json) in [
+        ("{}", "{}"),
+        ("{true, false, -1, {}}", "[true,false,-1,{}]"),
+        ("{[2] = 2, [1] = 1}", "[1,2]"),
+        ("{1, nil, 3}", r#"{"1":1,"3":3}"#),
+        ("{1, nil, 3, a = 4}", r#"{"1":1,"3":3,"a":4}"#),
+        ("{1, [1.5] = 'a\\nb\"c'}", r#"{"1":1,"1.5":"a\nb\"c"}"#),
+    ] {
+        let reply = run(&mut scripts, &format!("return cjson.encode({table})"));
+        assert_eq!(reply, Ok(format!("${} {json} ", json.len())));
+    }
 }
 
 #[test]
@@ -212,14 +335,12 @@ fn a_script_that_takes_much_memory_leaves_enough_for_the_others() {
 fn arguments_count_as_memory_while_their_script_runs_and_no_longer() {
     let mut scripts = unhurried();
     let mut length_of = |bytes| {
-        let (text, argument) = (b"return #ARGV[1]", vec![0; bytes]);
-        let given = Given { keys: &[], arguments: &[&argument], version: Version::Resp2 };
-        let reply = scripts.run((digest_of(text), text), given, |_, _| {});
+        let reply = run_with(&mut scripts, "return #ARGV[1]", &vec![0; bytes]);
         let machine = scripts.machine.as_ref().expect("the machine is kept");
         assert!(machine.lua.used_memory() < MEMORY_BYTES_KEPT);
         reply
     };
-    assert_eq!(length_of(10_000_000), Ok(b":10000000\r\n".to_vec()));
+    assert_eq!(length_of(10_000_000), Ok(":10000000 ".to_owned()));
     assert!(length_of(MEMORY_BYTES_MAX).expect_err("too much").contains("memory"));
 }
 

@@ -3,6 +3,8 @@
 //! A table may stand in itself, or a thousand times in others, so that what a script holds in a few
 //! bytes can be endless when it is written out. So there is a limit to how much may be written.
 
+use std::io::Write as _;
+
 use mlua::{Lua, LuaString, Table, Value};
 use proto::resp::reply::{Kind, Scanned, scan};
 use proto::resp::{Version, encode};
@@ -155,52 +157,58 @@ impl<'a> Writer<'a> {
 
     fn json_at(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
         self.begin(depth)?;
-        let scalar = match value {
-            Value::Integer(number) => number.to_string(),
-            Value::Number(number) if number.is_finite() => format!("{number}"),
-            Value::Boolean(value) => value.to_string(),
-            Value::LightUserData(pointer) if pointer.0.is_null() => "null".to_owned(),
-            Value::Nil => "null".to_owned(),
-            Value::String(text) => return self.json_string(&text.as_bytes()),
-            Value::Table(table) => return self.json_table(table, depth),
+        match value {
+            Value::Integer(number) => encode::decimal(&mut self.out, *number),
+            Value::Number(number) if number.is_finite() => write!(self.out, "{number}")?,
+            Value::Boolean(value) => write!(self.out, "{value}")?,
+            value if value.is_nil() || value.is_null() => self.out.extend_from_slice(b"null"),
+            Value::String(text) => self.json_string(&text.as_bytes())?,
+            Value::Table(table) => self.json_table(table, depth)?,
             _ => return Err(mlua::Error::runtime("ERR Cannot serialise this value as JSON")),
-        };
-        self.out.extend_from_slice(scalar.as_bytes());
+        }
         Ok(())
     }
 
     fn json_table(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
-        let length = length(table)?;
-        let count = table.pairs::<Value, Value>().take(length + 1).count();
-        let is_array = count == length && count > 0;
-        self.out.push(if is_array { b'[' } else { b'{' });
-        if is_array {
+        if let Some(length) = length_as_array(table)? {
+            self.out.push(b'[');
             for position in 0..length {
                 self.separate(position);
                 self.json_at(&table.raw_get(position + 1)?, depth + 1)?;
             }
-        } else {
-            for (position, pair) in table.pairs::<Value, Value>().enumerate() {
-                let (key, value) = pair?;
-                self.separate(position);
-                match key {
-                    Value::String(text) => self.json_string(&text.as_bytes())?,
-                    Value::Integer(number) => self.json_string(number.to_string().as_bytes())?,
-                    Value::Number(number) => self.json_string(number.to_string().as_bytes())?,
-                    _ => return Err(mlua::Error::runtime("ERR Cannot serialise this key as JSON")),
-                }
-                self.out.push(b':');
-                self.json_at(&value, depth + 1)?;
-            }
+            self.out.push(b']');
+            return Ok(());
         }
-        self.out.push(if is_array { b']' } else { b'}' });
+        self.out.push(b'{');
+        let mut position = 0;
+        table.for_each(|key: Value, value: Value| {
+            self.separate(position);
+            position += 1;
+            match key {
+                Value::String(text) => self.json_string(&text.as_bytes())?,
+                Value::Integer(number) => write!(self.out, "\"{number}\"")?,
+                Value::Number(number) => write!(self.out, "\"{number}\"")?,
+                _ => return Err(mlua::Error::runtime("ERR Cannot serialise this key as JSON")),
+            }
+            self.out.push(b':');
+            self.json_at(&value, depth + 1)
+        })?;
+        self.out.push(b'}');
         Ok(())
     }
 
     /// Bytes that are no UTF-8 stay as they are, as in Redis.
-    fn json_string(&mut self, text: &[u8]) -> mlua::Result<()> {
+    fn json_string(&mut self, mut text: &[u8]) -> mlua::Result<()> {
         self.out.push(b'"');
-        for &byte in text {
+        loop {
+            if self.out.len() + text.len() > BYTES_MAX {
+                return Err(too_long());
+            }
+            let is_escaped = |byte: &u8| matches!(byte, ..b' ' | b'"' | b'\\');
+            let Some(place) = text.iter().position(is_escaped) else { break };
+            self.out.extend_from_slice(&text[..place]);
+            let byte = text[place];
+            text = &text[place + 1..];
             match byte {
                 b'"' | b'\\' => self.out.extend_from_slice(&[b'\\', byte]),
                 b'\n' => self.out.extend_from_slice(b"\\n"),
@@ -208,16 +216,13 @@ impl<'a> Writer<'a> {
                 b'\t' => self.out.extend_from_slice(b"\\t"),
                 8 => self.out.extend_from_slice(b"\\b"),
                 12 => self.out.extend_from_slice(b"\\f"),
-                ..b' ' => {
+                _ => {
                     let digits = [byte >> 4, byte & 15].map(|n| b"0123456789abcdef"[n as usize]);
                     self.out.extend(b"\\u00".iter().chain(&digits));
                 }
-                _ => self.out.push(byte),
-            }
-            if self.out.len() > BYTES_MAX {
-                return Err(too_long());
             }
         }
+        self.out.extend_from_slice(text);
         self.out.push(b'"');
         Ok(())
     }
@@ -229,17 +234,19 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// How many elements a table has before its first nil. They are taken out one by one: only some
-/// thousand values can be held outside of Lua at the same time.
-fn length(table: &Table) -> mlua::Result<usize> {
-    let mut length = 0;
-    while !table.raw_get::<Value>(length + 1)?.is_nil() {
-        length += 1;
-        if length * ELEMENT_BYTES > BYTES_MAX {
-            return Err(too_long());
-        }
+/// How many elements a table has, if those are one to so many and it has nothing else.
+fn length_as_array(table: &Table) -> mlua::Result<Option<usize>> {
+    let length = table.raw_len();
+    if length == 0 {
+        return Ok(None);
     }
-    Ok(length)
+    let (mut count, mut has_others) = (0, false);
+    table.for_each(|key: Value, _: bool| {
+        has_others |= !key.as_usize().is_some_and(|place| (1..=length).contains(&place));
+        count += 1;
+        if count * ELEMENT_BYTES > BYTES_MAX { Err(too_long()) } else { Ok(()) }
+    })?;
+    Ok((count == length && !has_others).then_some(length))
 }
 
 /// What a reply in RESP2 is to a script, and whether it is an error.
@@ -249,6 +256,10 @@ pub fn to_lua(lua: &Lua, fields: &Fields, reply: &[u8]) -> mlua::Result<(Value, 
         _ => return to_lua(lua, fields, b"-ERR the command has no reply in RESP2\r\n"),
     };
     let is_error = matches!(kind, Kind::Error { .. });
+    if matches!(kind, Kind::Integer(_) | Kind::Nil) {
+        // These take no memory.
+        return Ok((value_of(lua, fields, kind, reply)?, false));
+    }
     Ok((memory::decoding(lua, reply, || value_of(lua, fields, kind, reply))?, is_error))
 }
 

@@ -183,6 +183,11 @@ impl<'a> Arguments<'a> {
         })
     }
 
+    /// The arguments before `position`.
+    pub fn before(&self, position: usize) -> Arguments<'a> {
+        Arguments { base: self.base, spans: self.spans.get(..position).unwrap_or(self.spans) }
+    }
+
     /// The arguments from `position` on.
     pub fn from(&self, position: usize) -> Arguments<'a> {
         Arguments { base: self.base, spans: self.spans.get(position..).unwrap_or_default() }

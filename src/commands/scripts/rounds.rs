@@ -20,6 +20,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
+use std::rc::Rc;
 use std::time::Instant;
 
 use proto::notes::Call;
@@ -142,7 +143,7 @@ pub struct Job {
     /// What it is.
     pub program: Program,
     /// Its keys.
-    pub keys: Vec<Vec<u8>>,
+    pub keys: Vec<Rc<[u8]>>,
     /// The protocol of the reply.
     pub version: Version,
     /// When it came to its line. [`Rounds::add`] fills this in, and the next.
@@ -530,7 +531,7 @@ impl Line {
         let lacking = self.found.iter_mut().filter(|found| found.lacks_image());
         match remedy {
             Remedy::Wish => {
-                let keys = lacking.map(|found| found.key.clone()).collect();
+                let keys = lacking.map(|found| found.key.to_vec()).collect();
                 rounds.wishes.push(Wish { shard, keys });
                 self.phase = Phase::Wishing;
             }
@@ -634,7 +635,7 @@ impl Line {
             self.phase = Phase::Confirming { played, expected };
             return;
         }
-        let mut commands = Vec::new();
+        let mut commands = Vec::with_capacity(2 * effects.len());
         for found in &found {
             let Some(reply) = &found.reply else { continue };
             let command = Command { key: &found.key, operation: as_it_is(reply) };
@@ -670,7 +671,7 @@ impl Line {
         context: &mut SessionContext<'_>,
     ) -> Vec<Played> {
         let began = Instant::now();
-        let mut played = Vec::new();
+        let mut played = Vec::with_capacity(self.jobs.len());
         for (place, job) in self.jobs.iter().enumerate() {
             if place > 0 && (began.elapsed() > lua.time_limits.round || stage.is_crowded()) {
                 break;

@@ -8,14 +8,15 @@
 //! here, and noted in a form that comes to the same there.
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
 
 use proto::notes::Call;
-use proto::resp::request::{Parsed, RequestParser};
+use proto::resp::request::{Arguments, Parsed, RequestParser};
 use proto::resp::{Version as Resp, encode};
 use shards::collections::{Action, Call as CollectionCall, Elements, Kind, answer_bytes};
 use shards::command::{Command, ExpireCondition, Expiry, Operation, SetCondition};
 use shards::ids::{Index, Millis, Version};
-use shards::reply::{Reply, Status};
+use shards::reply::{Replies, Reply, Status};
 use shards::store::{
     Answer, Image, Opening, Outcome, ReadOutcome, SHARD_BYTES_MAX, Searches, Store, StoreSettings,
 };
@@ -24,10 +25,10 @@ use shards::transaction::{
 };
 
 use super::rounds::{FOUND_BYTES_MAX, Job, Native, Program};
-use crate::commands::aside::Aside;
+use crate::commands::aside::{Aside, ParsedRequest};
 use crate::commands::describe::keys_of;
 use crate::commands::errors;
-use crate::commands::table::{self, NO_SCRIPT, WRITE};
+use crate::commands::table::{MOVABLE_KEYS, NO_SCRIPT, WRITE};
 use crate::commands::transactions::{may_run_aside, runs_as_script};
 use crate::pubsub::bytes_of;
 use crate::scripts::time_limits::ProcessorDeadline;
@@ -45,13 +46,19 @@ const REMOVED_MAX: u64 = 1 << 17;
 #[derive(Debug)]
 pub struct Found {
     /// The key.
-    pub key: Vec<u8>,
+    pub key: Rc<[u8]>,
     /// The reply to the read, once it has come.
     pub reply: Option<Reply>,
     /// The value, if there is one.
     pub value: Option<Vec<u8>>,
     /// What stands in its place for a long collection.
     pub image: Option<Image>,
+}
+
+impl Found {
+    fn is_missing(&self) -> bool {
+        self.image.is_none() && self.reply.is_some_and(|reply| reply.status == Status::TooLarge)
+    }
 }
 
 /// What a script has written, as a place in [`Stage::effects`] and one in [`Stage::outcomes`].
@@ -79,8 +86,12 @@ pub struct Stage<'f> {
     found: &'f [Found],
     store: Store,
     aside: Aside,
-    /// For a first look at what scripts call.
-    parser: RequestParser,
+    /// For the request of a script, and for what it calls.
+    parsers: [RequestParser; 2],
+    /// Room for what the copy answers to one command.
+    replies: Replies,
+    /// Whether a collection is [missing](MISSING).
+    has_missing: bool,
     /// That of the last transaction.
     deadline: Option<ProcessorDeadline>,
     /// The commands that write, encoded.
@@ -108,7 +119,9 @@ impl<'f> Stage<'f> {
             found,
             store: copy(found, spare, context),
             aside: Aside::new(Resp::Resp2),
-            parser: RequestParser::default(),
+            parsers: Default::default(),
+            replies: Replies::default(),
+            has_missing: found.iter().any(Found::is_missing),
             deadline: None,
             effects: Vec::new(),
             outcomes: Vec::new(),
@@ -290,7 +303,7 @@ impl<'f> Stage<'f> {
     }
 
     fn check_present(&mut self, key: &[u8]) -> Result<(), &'static str> {
-        let is_missing = missing_kind(&mut self.store, key).is_some();
+        let is_missing = self.has_missing && missing_kind(&mut self.store, key).is_some();
         self.has_missed |= is_missing;
         if is_missing { Err(errors::NO_IMAGE) } else { Ok(()) }
     }
@@ -421,7 +434,7 @@ impl<'f> Stage<'f> {
     /// Whether the keys are as a transaction wants them to be, and those before it have left them.
     fn is_as_expected(&mut self, mut expectations: &[u8]) -> bool {
         while let Ok((command, length)) = Command::decode(expectations) {
-            let was_read = self.found.iter().any(|found| found.key == command.key);
+            let was_read = self.found.iter().any(|found| *found.key == *command.key);
             let place = written(self.outcomes.len());
             let expected = self.store.apply(place, &command, Answer::Unwanted);
             if !was_read || expected.status != Status::Ok {
@@ -456,6 +469,7 @@ impl<'f> Stage<'f> {
             if replies.len() > FOUND_BYTES_MAX {
                 return Err(Failure::Error(errors::READS_TOO_MUCH.to_owned()));
             }
+            let request = ParsedRequest::new(request, &parser);
             if self.call(request, context, &mut replies) == Some(errors::STREAM_ON_COPY) {
                 return Err(Failure::Error(errors::STREAM_IN_TRANSACTION.to_owned()));
             }
@@ -495,7 +509,7 @@ impl<'f> Stage<'f> {
             return Err(Failure::Error(errors::SYNTAX.to_owned()));
         };
         let (before, calls_before) = (self.mark(), self.calls.len());
-        let mut parser = RequestParser::default();
+        let [mut parser, mut call_parser] = std::mem::take(&mut self.parsers);
         let words = match parser.parse(&job.request, usize::MAX) {
             Ok(Parsed::Request { .. }) => {
                 super::keys_and_rest(super::COUNT_PLACE, parser.arguments(&job.request))
@@ -503,22 +517,23 @@ impl<'f> Stage<'f> {
             _ => Err(errors::SYNTAX),
         };
         let (keys, arguments) = words.map_err(|text| Failure::Error(text.to_owned()))?;
-        let given = Given { keys: &keys, arguments: &arguments, version: job.version };
+        let given = Given { keys, arguments, version: job.version };
         let mut is_too_large = false;
         let reply = scripts.run((*digest, text), given, |request, reply| {
             is_too_large |= self.is_full(request);
-            let refusal = match is_too_large {
-                true => Some(errors::TRANSACTION_TOO_LARGE),
-                false => refusal(&mut self.parser, request, &keys, *may_write),
+            let admitted = match is_too_large {
+                true => Err(errors::TRANSACTION_TOO_LARGE),
+                false => admit(&mut call_parser, request, keys, *may_write),
             };
-            match refusal {
-                Some(text) => encode::error(reply, text.as_bytes()),
-                None => {
+            match admitted {
+                Err(text) => encode::error(reply, text.as_bytes()),
+                Ok(request) => {
                     self.call(request, context, reply);
                     self.play_called(context, reply);
                 }
             }
         });
+        self.parsers = [parser, call_parser];
         is_too_large |= self.found.len() + self.outcomes.len() > TRANSACTION_COMMANDS_MAX;
         is_too_large |= self.searches.is_none();
         if !is_too_large && let Ok(reply) = reply {
@@ -553,12 +568,12 @@ impl<'f> Stage<'f> {
     /// running on a copy, the text is returned.
     fn call(
         &mut self,
-        request: &[u8],
+        request: ParsedRequest<'_>,
         context: &mut SessionContext<'_>,
         out: &mut Vec<u8>,
     ) -> Option<&'static str> {
         let Stage { store, aside, effects, outcomes, searches, has_dates, .. } = self;
-        aside.run(request, context);
+        aside.run_one(request, context);
         if aside.has_errand() {
             // It would keep the replies of all that comes behind it.
             *aside = Aside::new(Resp::Resp2);
@@ -566,10 +581,12 @@ impl<'f> Stage<'f> {
             return Some(errors::TRANSACTION_TOO_LARGE);
         }
         let (mut refusal, mut read_bytes) = (None, 0);
-        aside.carry_out(context.buffers, |token, command, replies| {
+        aside.carry_out(context.buffers, &mut self.replies, |token, command, replies| {
             // One request can ask for the same value many thousand times.
             let too_much = (read_bytes > FOUND_BYTES_MAX).then_some(errors::READS_TOO_MUCH);
-            if let Some(text) = too_much.or_else(|| why_not_on_copy(store, command)) {
+            if let Some(text) =
+                too_much.or_else(|| why_not_on_copy(store, self.has_missing, command))
+            {
                 refusal = Some(text);
                 return replies.push(Reply::bare(token, Status::TooLarge), None);
             }
@@ -645,20 +662,26 @@ fn missing_kind(store: &mut Store, key: &[u8]) -> Option<Kind> {
 
 /// The text of an error, if a command does something with elements that are not on the copy, or
 /// with too many. One that is for another kind is refused by the store.
-fn why_not_on_copy(store: &mut Store, command: &Command<'_>) -> Option<&'static str> {
+fn why_not_on_copy(
+    store: &mut Store,
+    has_missing: bool,
+    command: &Command<'_>,
+) -> Option<&'static str> {
     match command.operation {
         Operation::Ask { call, .. } | Operation::Change { call } => {
             let call = CollectionCall::decode(call)?;
             match call.kind {
                 // Only what new entries have to follow is on the copy.
                 Kind::Stream => (call.action != Action::Append).then_some(errors::STREAM_ON_COPY),
-                kind if missing_kind(store, command.key) == Some(kind) => Some(errors::NO_IMAGE),
+                kind if has_missing && missing_kind(store, command.key) == Some(kind) => {
+                    Some(errors::NO_IMAGE)
+                }
                 _ => removes_too_much(store, command.key, call).then_some(errors::REMOVES_TOO_MUCH),
             }
         }
         Operation::Transaction { commands: mut encoded } => {
             while let Ok((command, length)) = Command::decode(encoded) {
-                if let Some(text) = why_not_on_copy(store, &command) {
+                if let Some(text) = why_not_on_copy(store, has_missing, &command) {
                     return Some(text);
                 }
                 encoded = &encoded[length..];
@@ -775,14 +798,15 @@ fn copy(found: &[Found], spare: Option<Store>, context: &SessionContext<'_>) -> 
     let key_secret = Some(context.now.monotonic.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
     let opening = Opening::at(times.min().unwrap_or(context.now.wall));
     store.begin_entry(Opening { key_secret, ..opening });
-    for Found { key, reply, value, image } in found {
+    for one @ Found { key, reply, value, image } in found {
         if let Some(image) = image {
             store.put_image(key, image);
             continue;
         }
         let Some(reply) = reply else { continue };
-        let is_missing = reply.status == Status::TooLarge;
-        let Some(value) = value.as_deref().or(is_missing.then_some(MISSING)) else { continue };
+        let Some(value) = value.as_deref().or(one.is_missing().then_some(MISSING)) else {
+            continue;
+        };
         let operation = Operation::Set {
             value,
             flags: reply.flags,
@@ -799,38 +823,45 @@ fn copy(found: &[Found], spare: Option<Store>, context: &SessionContext<'_>) -> 
     store
 }
 
-/// Why a command cannot run in a script with these keys.
-fn refusal(
-    parser: &mut RequestParser,
-    request: &[u8],
-    keys: &[&[u8]],
+/// Parses what a script with these keys has called.
+///
+/// # Errors
+/// Why it cannot run there.
+fn admit<'a>(
+    parser: &'a mut RequestParser,
+    request: &'a [u8],
+    keys: Arguments<'_>,
     may_write: bool,
-) -> Option<&'static str> {
+) -> Result<ParsedRequest<'a>, &'static str> {
     let Ok(Parsed::Request { .. }) = parser.parse(request, usize::MAX) else {
         // It would go on with this request.
         *parser = RequestParser::default();
-        return Some(errors::SYNTAX);
+        return Err(errors::SYNTAX);
     };
-    let arguments = parser.arguments(request);
-    let Some(spec) = table::find(arguments.at(0)) else {
-        return Some("ERR Unknown Redis command called from script");
+    let request @ ParsedRequest { arguments, spec, .. } = ParsedRequest::new(request, parser);
+    let Some(spec) = spec else {
+        return Err("ERR Unknown Redis command called from script");
     };
     // Of those without keys some may run here although Redis does not let them.
     let is_about_keys = spec.keys.first > 0 || runs_as_script(spec);
     let is_forbidden = is_about_keys && spec.flags.has(NO_SCRIPT);
     if is_forbidden || !(may_run_aside(spec) || runs_as_script(spec)) {
-        return Some("ERR This Redis command is not allowed from script");
+        return Err("ERR This Redis command is not allowed from script");
     }
     if !spec.accepts(arguments.len()) {
-        return Some("ERR Wrong number of args calling Redis command from script");
+        return Err("ERR Wrong number of args calling Redis command from script");
     }
     if spec.flags.has(WRITE) && !may_write {
-        return Some("ERR Write commands are not allowed from read-only scripts.");
+        return Err("ERR Write commands are not allowed from read-only scripts.");
     }
-    // If it has none, or cannot count them, that is its own affair.
-    let named = keys_of(arguments).map(|(_, named)| named).unwrap_or_default();
-    if !named.iter().all(|key| keys.contains(key)) {
-        return Some("ERR Script attempted to access a key that is not among its KEYS");
+    let is_foreign = |key: &[u8]| keys.iter().all(|own| own != key);
+    let has_foreign = match spec.flags.has(MOVABLE_KEYS) || !spec.subcommands.is_empty() {
+        // If it has none, or cannot count them, that is its own affair.
+        true => keys_of(arguments).is_ok_and(|(_, named)| named.into_iter().any(is_foreign)),
+        false => spec.keys.of(arguments).any(is_foreign),
+    };
+    if has_foreign {
+        return Err("ERR Script attempted to access a key that is not among its KEYS");
     }
-    None
+    Ok(request)
 }

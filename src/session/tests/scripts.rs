@@ -68,10 +68,12 @@ fn what_may_be_about_the_slot_of_a_script_waits_for_it() {
         ("MULTI\r\nINCR a\r\nPUBLISH a done\r\nEXEC", true),
         ("PUBLISH a done", true),
         ("XREAD STREAMS {k} 0", true),
+        ("XREAD STREAMS a 0", false),
         ("XGROUP CREATE {k} group 0", true),
         ("DBSIZE", true),
         ("FLUSHALL", true),
         ("PING", false),
+        ("TIME", false),
     ] {
         // With a request before it the script has not begun.
         for earlier in ["", "GET z\r\n"] {
@@ -85,8 +87,20 @@ fn what_may_be_about_the_slot_of_a_script_waits_for_it() {
 #[test]
 fn a_transaction_sees_that_a_script_before_it_has_changed_what_it_watches() {
     let mut rig = Rig::new(PortKind::AnyCore);
+    rig.command("SET k 0");
     let output = rig.exchange(format!("WATCH k\r\n{}MULTI\r\nEXEC\r\n", counting("k")).as_bytes());
     assert_eq!(output, b"+OK\r\n:1\r\n+OK\r\n*-1\r\n");
+}
+
+#[test]
+fn a_transaction_sees_that_its_pipeline_has_made_and_removed_a_key_that_it_watches() {
+    for queued in [&counting("k"), "INCR k\r\n"] {
+        let mut rig = Rig::new(PortKind::AnyCore);
+        rig.command("WATCH k");
+        let output =
+            rig.exchange(format!("SET k v\r\nDEL k\r\nMULTI\r\n{queued}EXEC\r\n").as_bytes());
+        assert!(output.ends_with(b"+QUEUED\r\n*-1\r\n"), "{queued}");
+    }
 }
 
 #[test]
