@@ -107,3 +107,22 @@ unsafe fn set_hook(state: *mut lua_State, events: c_int, instructions: c_int) {
     // hook stays that of mlua, which takes any event.
     unsafe { lua_sethook(state, lua_gethook(state), events, instructions) };
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_is_called_behind_the_end_of_the_time_until_the_script_is_over() {
+        let (lua, budget) = (Lua::new(), Budget::default());
+        let alarm = Alarm::new(&lua, budget.clone()).expect("a timer");
+        let endless = lua.load("while true do end").into_function().expect("it compiles");
+        let without_instructions: mlua::Function = lua.globals().get("type").expect("it is there");
+        budget.begin(Duration::ZERO);
+        alarm.watch(|| {
+            assert!(endless.call::<()>(()).is_err());
+            assert!(without_instructions.call::<()>(1).is_err());
+        });
+        assert!(without_instructions.call::<()>(1).is_ok());
+    }
+}

@@ -166,18 +166,19 @@ fn a_script_that_never_ends_is_ended_and_the_next_one_runs() {
     }
 }
 
-/// Each call takes milliseconds, so a million of them an hour. The second catches its errors.
+/// Each step of these takes milliseconds, and all of them minutes. The second catches its errors.
 #[test]
 fn a_script_is_ended_within_a_loop_of_the_library() {
-    for replacement in [
-        "string.gmatch(('a'):rep(1e3), '.-x')",
-        "setmetatable({('x'):rep(1e3):rep(4e3), type}, {__index = pcall, __call = cjson.encode})",
+    for work in [
+        "s:gsub('.', string.gmatch(('a'):rep(1e3), '.-x'))",
+        "s:gsub('.', setmetatable({s:sub(4e6), type}, {__index = pcall, __call = cjson.encode}))",
+        "local list = {} for i = 1, 500 do list[i] = s end table.sort(list)",
     ] {
         let (done, outcome) = std::sync::mpsc::channel();
-        let text = format!("return string.gsub(('a'):rep(1e3):rep(1e3), '.', {replacement})");
+        let text = format!("local s = '\\0' for i = 1, 22 do s = s .. s end {work}");
         std::thread::spawn(move || done.send(run(&mut Scripts::default(), &text)));
         let outcome = outcome.recv_timeout(Duration::from_secs(60)).expect("it ends");
-        let error = outcome.expect_err(replacement);
+        let error = outcome.expect_err(work);
         assert!(error.starts_with("ERR the script takes too long"), "{error}");
     }
 }
