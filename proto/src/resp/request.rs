@@ -465,13 +465,10 @@ fn whole_request(input: &[u8], argument_bytes_max: usize) -> Option<(&[u8], &[u8
 }
 
 /// How many arguments the request has that `input` starts with, and what follows that number, if
-/// they are one to nine.
+/// they are one to 999.
 #[inline(always)]
-fn few_arguments(input: &[u8]) -> Option<(u8, &[u8])> {
-    match *input {
-        [b'*', count @ b'1'..=b'9', b'\r', b'\n', ref rest @ ..] => Some((count - b'0', rest)),
-        _ => None,
-    }
+fn few_arguments(input: &[u8]) -> Option<(usize, &[u8])> {
+    short_number_line(input.strip_prefix(b"*")?).filter(|&(count, _)| count > 0)
 }
 
 /// The argument that `input` starts with and what follows it, if it is all there and sound.
