@@ -39,7 +39,8 @@ pub const REQUESTS_IN_FLIGHT_MAX: usize = 1_024;
 pub const OUTPUT_HIGH_WATER_BYTES: usize = 1 << 20;
 
 /// Bytes of unsent replies of one connection above which it is closed. Requests that are already
-/// under way when the high-water mark is reached may still fill it up to here.
+/// under way when the high-water mark is reached may still fill it up to here, and with values that
+/// cannot be asked for again as far as its core lends it room.
 pub const OUTPUT_BYTES_MAX: usize = 64 << 20;
 
 /// Longest connection name or library name a client may set, in bytes, so that 10,000

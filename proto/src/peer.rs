@@ -35,7 +35,7 @@ mod wire {
 pub const MAGIC: [u8; 4] = *b"CRCL";
 /// Version of the greeting, of the frames, and of what the engine puts into them. Nodes of
 /// different versions refuse each other.
-pub const VERSION: u16 = 13;
+pub const VERSION: u16 = 14;
 /// Longest message of a greeting in bytes. A hello of a hundred members has some 600.
 pub const MESSAGE_BYTES_MAX: usize = 4_096;
 /// Bytes of a greeting before its message.

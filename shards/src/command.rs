@@ -456,6 +456,12 @@ impl Operation<'_> {
                 | Operation::ReadTransaction { .. }
         )
     }
+
+    /// Whether it is a read that [searches an area](crate::collections::places::AreaSearch).
+    #[inline]
+    pub(crate) fn searches_area(&self) -> bool {
+        matches!(self, Operation::Ask { call, .. } if Call::searches_area(call))
+    }
 }
 
 impl<'a> Command<'a> {
@@ -654,6 +660,7 @@ impl<'a> Command<'a> {
             GET if modifiers & START != 0 => {
                 Operation::GetStart { halvings: modifiers >> HALVINGS_SHIFT & HALVINGS_MAX, peek }
             }
+            GET => Operation::Get { peek },
             SET_BARE => Storing::of(modifiers, 0, Version(0), 0).set(value),
             SET_TIMED => Storing::of(modifiers, 0, Version(0), fields.u64_at(0)).set(value),
             TRANSACTION if IS_CHECKED => Operation::Transaction { commands: value },
@@ -672,7 +679,6 @@ impl<'a> Command<'a> {
     ) -> Result<Operation<'a>, DecodeError> {
         let peek = modifiers & 1 == 1;
         Ok(match code {
-            GET => Operation::Get { peek },
             GET_PART => Operation::GetPart {
                 version: Version(fields.u64_at(0)),
                 offset: fields.u32_at(8),

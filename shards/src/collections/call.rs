@@ -18,7 +18,7 @@ macro_rules! actions {
 
         impl Action {
             #[cfg(test)]
-            pub(super) const ALL: &'static [Action] = &[$(Action::$name),*];
+            pub(crate) const ALL: &'static [Action] = &[$(Action::$name),*];
 
             fn from_code(code: u8) -> Option<Action> {
                 match code { $($code => Some(Action::$name),)* _ => None }
@@ -77,6 +77,11 @@ actions! {
     /// Reads whether the group given has not been delivered all: an element if so. `NotFound` if
     /// there is no such group.
     Unread = 16,
+    /// Reads the members of a sorted set that an [`AreaSearch`](super::places::AreaSearch) finds,
+    /// each with its distance in front. Number: [how much work](super::places::search_bytes) that
+    /// was. `ConditionFailed` if the center is a member that is not there, `Overflow` if there is
+    /// too much to look at.
+    Around = 17,
 
     /// Adds fields with values, or members. Number: how many are new.
     Put = 64,
@@ -218,6 +223,12 @@ impl<'a> Call<'a> {
     /// Whether an encoded call is an [`Action::Move`].
     pub(crate) fn is_movement(encoded: &[u8]) -> bool {
         encoded.first() == Some(&(Action::Move as u8))
+    }
+
+    /// Whether an encoded call is an [`Action::Around`].
+    #[inline]
+    pub(crate) fn searches_area(encoded: &[u8]) -> bool {
+        encoded.first() == Some(&(Action::Around as u8))
     }
 
     /// Whether an encoded call looks for elements of a list, or for what is pending in a stream, to

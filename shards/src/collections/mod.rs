@@ -18,6 +18,7 @@ mod call;
 mod keyed;
 mod list;
 mod packed;
+pub mod places;
 mod segmented;
 mod skim;
 mod sorted_set;
@@ -199,8 +200,8 @@ pub enum Found {
 /// the key, or empty where there is none.
 ///
 /// # Errors
-/// `NotFound` and `Invalid`, as [`Action`] says; `Overflow` if the same elements are asked for so
-/// often that the answer would be too long.
+/// `NotFound`, `ConditionFailed` and `Invalid`, as [`Action`] says; `Overflow` if the same elements
+/// are asked for so often that the answer would be too long.
 pub fn ask(call: &Call<'_>, value: &[u8], answer: &mut Vec<u8>) -> Result<(i64, Found), Status> {
     let packed = Packed::of(value);
     let there = |body: Range<usize>| {
@@ -225,6 +226,10 @@ pub fn ask(call: &Call<'_>, value: &[u8], answer: &mut Vec<u8>) -> Result<(i64, 
             Ok((count, range.map_or(Found::Here, there)))
         }
         (Kind::SortedSet, Action::Count) => Ok((sorted_set::count(call, packed), Found::Here)),
+        (Kind::SortedSet, Action::Around) if count == 0 => Ok((0, Found::Here)),
+        (Kind::SortedSet, Action::Around) => {
+            Ok((places::around(call, &packed, answer)?, Found::Here))
+        }
         (Kind::SortedSet, Action::Rank) => {
             Ok((sorted_set::rank(call, packed, answer)?, Found::Here))
         }

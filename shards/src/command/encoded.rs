@@ -140,6 +140,8 @@ fn behind_head(bytes: &[u8]) -> &[u8] {
 /// What it counts for, in elements of a collection, to look for one in a list, or to give a key the
 /// value of another, which may be long. Either may take a millisecond or more.
 const SEARCH_LABOR: usize = 256;
+/// A search of an area may take tens of them, so that an entry has four.
+const AREA_LABOR: usize = 2 * SEARCH_LABOR;
 /// What a read of any number of elements counts for. Most have few, and only one replica answers.
 const ELEMENTS_LABOR: usize = 32;
 /// So many bytes by which a string grows take as long as an element.
@@ -204,6 +206,7 @@ fn labor_of(bytes: &[u8]) -> usize {
     match code {
         TAKE_OVER => SEARCH_LABOR,
         CHANGE | ASK if Call::passes_by_all(call) => SEARCH_LABOR,
+        ASK if Call::searches_area(call) => AREA_LABOR,
         ASK if Call::reads_many(call) => ELEMENTS_LABOR,
         CHANGE => Call::scattered_elements(call),
         ALTER if Alteration::is_sketch(call) => 0,

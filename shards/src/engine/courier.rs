@@ -19,6 +19,7 @@ use super::router::Parked;
 use super::transfers::Transfers;
 use super::work::Work;
 use super::{Origin, Parcel, siblings};
+use crate::collections::places::search_bytes;
 use crate::command::Operation;
 use crate::contract::{CareCounts, Event, Lane, LeaderView, ReadCounts, Watched};
 use crate::defect::{self, Defect};
@@ -67,6 +68,8 @@ impl Courier<'_> {
             self.work.note_elements(value_len);
             if let Operation::ReadTransaction { .. } = operation {
                 self.work.note_looked_at(outcome.number);
+            } else if operation.searches_area() {
+                self.work.note_area(search_bytes(outcome.status, outcome.number));
             }
         }
         let waiting_bytes = || match origin {

@@ -264,6 +264,38 @@ fn reads_of_many_elements_among_writes_take_several_turns() {
     assert_eq!(answered_at_once(fill, &[both]), 64);
 }
 
+#[test]
+fn searches_of_areas_take_several_turns_or_are_refused_where_they_cannot_wait() {
+    use crate::collections::places::{Area, AreaSearch, Center, Order, Place};
+    use crate::collections::{Action, Call, Kind, push_scored};
+    let (mut put, mut call) = (Vec::new(), Vec::new());
+    let spot = Place { longitude: 1.0, latitude: 1.0 };
+    Call::new(Kind::SortedSet, Action::Put).encode(&mut put);
+    (0..1_000_u32).for_each(|name| push_scored(&mut put, spot.score(), &name.to_le_bytes()));
+    let (center, area) = (Center::Place(spot), Area::Circle(10.0));
+    let nearest = AreaSearch { center, area, order: Order::Nearest, count: 1, takes_any: false };
+    nearest.to_call(&mut Vec::new()).encode(&mut call);
+    let fill = Operation::Change { call: &put };
+    let search = Command { key: b"key", operation: Operation::Ask { call: &call, peek: true } };
+    let write = Command { key: b"count", operation: Operation::Increment { delta: 1 } };
+    assert!((80..100).contains(&answered_at_once(fill, &[search])));
+    assert_eq!(answered_at_once(fill, &[write, search]), 2 * 12, "three entries with four each");
+
+    let ((mut engine, now), mut outputs) = (lone_leader(), Outputs::default());
+    let mut batch = RequestBatch::default();
+    batch.push(ShardId(0), Token::default(), false, &Command { key: b"key", operation: fill });
+    for _ in 0..2 {
+        engine.step(now, Input::Requests(&mut batch), &mut outputs);
+        engine.step(now, Input::EndOfTurn, &mut outputs);
+        batch.clear();
+        (0..1_000).for_each(|_| {
+            batch.push_read(ShardId(0), Token::default(), false, ReadFrom::Stale, &search)
+        });
+    }
+    let refused = outputs.replies.headers.iter().filter(|reply| reply.status == Status::Overloaded);
+    assert!((200..300).contains(&refused.count()));
+}
+
 /// Gives `engine` so many times the same command for a shard, as from a sibling.
 fn forward(engine: &mut Core, now: Now, shard: ShardId, command: &Command<'_>, times: usize) {
     let (mut frame, mut encoded) = (FrameBuilder::default(), Vec::new());

@@ -22,8 +22,8 @@
 //! *spare part* of each turn, so that they do not all apply in the same.
 //!
 //! Two things are refused rather than held back: more values than a turn can hand out or their link
-//! can hold, and transactions that only read, once these have looked at as much. A short request
-//! can ask for the same megabyte a hundred thousand times.
+//! can hold, and searches of areas and transactions that only read, once these have looked at as
+//! much. A short request can ask for the same megabyte a hundred thousand times.
 
 use std::collections::VecDeque;
 
@@ -52,7 +52,7 @@ const ELEMENT_BYTES_PER_UNIT: u64 = 128;
 /// second. Every follower has as much to do with it as the leader has: so each leader proposes them
 /// less often, the more replicas there are.
 const REMOVAL_INTERVAL: Nanos = Nanos(4_000_000);
-/// Bytes of values that a turn hands out whole to reads, twice what one connection may be owed,
+/// Bytes of values that a turn hands out whole to reads, twice what a connection is owed as a rule,
 const READ_BYTES_PER_TURN: usize = 128 << 20;
 /// and to writes, which have run by then.
 const VALUE_BYTES_PER_TURN: usize = 192 << 20;
@@ -60,8 +60,9 @@ const VALUE_BYTES_PER_TURN: usize = 192 << 20;
 const READ_BYTES_PER_LINK: usize = 256 << 20;
 /// and for writes. A link takes a little more before it is given up.
 const VALUE_BYTES_PER_LINK: usize = 288 << 20;
-/// Bytes that transactions which only read look at in a turn before the next ones are refused. Not
-/// all can be left for another turn: stale ones, for instance, and those that an entry bars.
+/// Bytes that searches of areas and transactions which only read look at in a turn before the next
+/// ones are refused. Not all can be left for another turn: stale ones, for instance, and those that
+/// an entry bars.
 const LOOKED_AT_BYTES_PER_TURN: u64 = 128 << 20;
 /// Shorter values are not counted: they take little more than the request for them.
 const COUNTED_BYTES_MIN: usize = 128;
@@ -192,16 +193,24 @@ impl Work {
         Ok(())
     }
 
-    /// Whether a read may run. One of several keys does its work before its length is known.
+    /// Whether a read may run. One of several keys, or of an area, does its work before its length
+    /// is known.
     #[inline]
     pub fn may_read(&self, operation: &Operation<'_>) -> bool {
-        !matches!(operation, Operation::ReadTransaction { .. })
-            || self.looked_at_bytes < LOOKED_AT_BYTES_PER_TURN
+        self.looked_at_bytes < LOOKED_AT_BYTES_PER_TURN
+            || !(matches!(operation, Operation::ReadTransaction { .. })
+                || operation.searches_area())
     }
 
     /// Such a read has looked at so many bytes.
     pub fn note_looked_at(&mut self, bytes: u64) {
         self.looked_at_bytes += bytes;
+    }
+
+    /// A search of an area was so much work. It counts for half, so that a turn has room for all
+    /// that run with one entry.
+    pub fn note_area(&mut self, bytes: usize) {
+        self.looked_at_bytes += bytes as u64 / 2;
     }
 
     /// The values of a turn have left.

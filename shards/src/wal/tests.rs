@@ -595,9 +595,10 @@ fn a_new_operation_code_comes_with_a_new_format_of_the_log() {
         let is_never_logged = is_encoded_read(&header) && has_encoded_commands(&header);
         !is_never_logged && crate::command::Command::check(&header) != Err(unknown)
     };
+    let actions = crate::collections::Action::ALL.len();
     assert_eq!(
-        ((0..=u8::MAX).filter(is_known).count(), super::FORMAT_VERSION),
-        (27, 6),
+        ((0..=u8::MAX).filter(is_known).count(), actions, super::FORMAT_VERSION),
+        (27, 40, 7),
         "an older program takes an unknown code in a log of its own format for damage"
     );
 }

@@ -33,6 +33,7 @@ use super::call::{Action, Call};
 use super::packed::{
     Composer, Elements, Packed, Record, Records, push_absent, push_element, push_scored,
 };
+use super::places::{self, Frame, Members};
 use super::sorted_set::{
     Bound, bounds, compare, new_score, order, order_members, score_and_name, score_of,
 };
@@ -250,6 +251,7 @@ impl Segmented {
             (Kind::SortedSet, Action::Range) => self.members_in_range(call, answer)?,
             (Kind::SortedSet, Action::Count) => return Ok(self.range_of(call).len() as i64),
             (Kind::SortedSet, Action::Rank) => return self.rank(call, answer),
+            (Kind::SortedSet, Action::Around) => return places::around(call, self, answer),
             _ => return Err(Status::Invalid),
         }
         Ok(count)
@@ -472,12 +474,23 @@ impl Segmented {
     }
 }
 
-/// Sorted sets.
-impl Segmented {
+impl Members for Segmented {
     fn score(&self, name: &[u8]) -> Option<f64> {
         self.names.find(name).map(|record| score_of(&record))
     }
 
+    fn ranks(&self, frame: &Frame) -> Vec<Range<usize>> {
+        let rank = |score: u64| self.records.count_where(|record| score_of(record) < score as f64);
+        frame.scores().into_iter().map(|scores| rank(scores.start)..rank(scores.end)).collect()
+    }
+
+    fn visit<'m>(&'m self, ranks: Range<usize>, visit: impl FnMut(&'m [u8]) -> bool) -> bool {
+        self.records.visit(ranks, visit)
+    }
+}
+
+/// Sorted sets.
+impl Segmented {
     /// The segment where a member with a score belongs.
     fn place_of_member(&self, score: f64, name: &[u8]) -> Option<Place> {
         self.records.place_where(|record| order(record, score, name).is_le())

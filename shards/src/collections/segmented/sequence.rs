@@ -448,7 +448,11 @@ impl Sequence {
 
     /// Calls `visit` with the bytes of the records in a range, a segment after the other, until it
     /// wants no more.
-    fn visit<'a>(&'a self, range: Range<usize>, mut visit: impl FnMut(&'a [u8]) -> bool) -> bool {
+    pub fn visit<'a>(
+        &'a self,
+        range: Range<usize>,
+        mut visit: impl FnMut(&'a [u8]) -> bool,
+    ) -> bool {
         let mut left = range.end.min(self.count).saturating_sub(range.start);
         let mut found = if left > 0 { self.locate(range.start) } else { None };
         while let Some((place, first)) = found {

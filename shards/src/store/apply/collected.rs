@@ -3,8 +3,9 @@
 use super::super::entries::{Content, Entry};
 use super::segmented::needs_segments;
 use super::{Effect, OldValue, Target};
+use crate::collections::places::search_bytes;
 use crate::collections::{
-    self, Action, Becomes, Call, Elements, Found, Kind, PACKED_BYTES_MAX, Segmented,
+    self, Action, Becomes, Call, Elements, Found, Kind, PACKED_BYTES_MAX, Segmented, answer_bytes,
 };
 use crate::ids::{Millis, Version};
 use crate::reply::Status;
@@ -147,12 +148,19 @@ impl Store {
         let (number, place) = match self.ask_entry(entry, &call, now, &mut answer) {
             Ok(found) => found,
             Err(status) => {
+                self.handled_bytes += match call.action {
+                    Action::Around => search_bytes(status, 0),
+                    _ => answer_bytes(status, None),
+                } as u64;
                 let version = entry.map_or(Version(0), |entry| entry.version());
                 return Outcome { version, ..Outcome::bare(status) };
             }
         };
         let long = entry.and_then(|entry| self.entries.collection(entry.reference()?));
         self.handled_bytes += long.map_or(0, |long| passed_bytes(long, &call, &answer));
+        if call.action == Action::Around {
+            self.handled_bytes += number as u64;
+        }
         self.parting = answer;
         let Some(address) = found else {
             let bare = Outcome::bare(Status::NotFound);

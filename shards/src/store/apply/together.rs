@@ -9,6 +9,7 @@
 use super::movement::Movement;
 use super::{Effect, Searches, Source, Steps};
 use crate::collections::answer_bytes;
+use crate::collections::places::search_bytes;
 use crate::command::{Command, Keys, Operation, VALUE_BYTES_MAX};
 use crate::ids::Millis;
 use crate::reply::Status;
@@ -18,6 +19,7 @@ use crate::store::{Ahead, Answer, Lookup, Outcome, ReadOutcome, Store};
 use crate::transaction::{self, Answers};
 
 /// Bytes of answers after which a transaction reads no more: four times as many as it may return.
+/// A search of an area counts for its work.
 const ANSWERED_BYTES_MAX: usize = 4 * VALUE_BYTES_MAX;
 /// As many bytes as take as long to be looked at as a key takes to be found.
 const LOOKUP_BYTES: usize = 256;
@@ -79,7 +81,7 @@ impl Store {
             } else if answer == Answer::Wanted
                 && let ReadOutcome::Done(outcome) = self.read_with(lookup, &command, self.stamp)
             {
-                answered += answer_bytes(outcome.status, outcome.value);
+                answered += work_bytes(&command.operation, &outcome);
                 answers.push(&outcome, answer);
             }
         }
@@ -114,7 +116,7 @@ impl Store {
                 let ReadOutcome::Done(outcome) = self.read_with(lookup, &command, running) else {
                     return ReadOutcome::Due;
                 };
-                answered += answer_bytes(outcome.status, outcome.value);
+                answered += work_bytes(&command.operation, &outcome);
                 answers.push(&outcome, Answer::Wanted);
             }
         }
@@ -142,6 +144,16 @@ impl Store {
         let found = self.find_again(lookup, command.key);
         found.map_or(0, |entry| examined_bytes(question, self.entries.get(entry).value().len()))
     }
+}
+
+/// What a read has put together, or gone through where it has searched an area.
+#[inline]
+fn work_bytes(operation: &Operation<'_>, outcome: &Outcome<'_>) -> usize {
+    let searched_bytes = match operation.searches_area() {
+        true => search_bytes(outcome.status, outcome.number),
+        false => 0,
+    };
+    searched_bytes.max(answer_bytes(outcome.status, outcome.value))
 }
 
 #[inline]

@@ -2,12 +2,13 @@
 //! other kinds leave them alone.
 
 use super::{Bench, policy, settings};
-use crate::collections::{Action, Call, Elements, Kind, push_element};
+use crate::collections::places::{Area, AreaSearch, Center, Order, Place};
+use crate::collections::{Action, Call, Elements, Kind, push_element, push_scored};
 use crate::command::{Command, End, ExpireCondition, Expiry, Operation, SetCondition, TakeOver};
 use crate::ids::{Eviction, Millis, Version};
 use crate::reply::{Status, Token};
 use crate::store::digest::StreamHash;
-use crate::store::{Restorer, ScrubProgress, Store};
+use crate::store::{ReadOutcome, Restorer, ScrubProgress, Store};
 use crate::transaction::{answers, together};
 
 fn call(kind: Kind, action: Action, elements: &[&str]) -> Vec<u8> {
@@ -395,4 +396,48 @@ fn a_change_of_a_long_collection_counts_for_the_segments_that_it_comes_by() {
     assert!(work_of("list", Kind::List, Action::Insert, &names[1..3]) < 2 * one);
     assert!(work_of("list", Kind::List, Action::Remove, &["none"]) > 1_000_000);
     assert!(work_of("list", Kind::List, Action::Insert, &["none", "new"]) > 1_000_000);
+}
+
+/// A store with so many places at one spot, and the call that finds the farthest of them.
+fn crowded(members: usize) -> (Bench, Vec<u8>) {
+    let (mut bench, spot) = (Bench::new(256 << 20), Place { longitude: 1.0, latitude: 1.0 });
+    for first in (0..members).step_by(10_000) {
+        let mut put = call(Kind::SortedSet, Action::Put, &[]);
+        (first..first + 10_000)
+            .for_each(|name| push_scored(&mut put, spot.score(), &name.to_le_bytes()));
+        assert_eq!(bench.apply("places", Operation::Change { call: &put }).status, Status::Ok);
+    }
+    let (center, area, order) = (Center::Place(spot), Area::Circle(10.0), Order::Farthest);
+    let mut search = Vec::new();
+    let farthest = AreaSearch { center, area, order, count: 1, takes_any: false };
+    farthest.to_call(&mut Vec::new()).encode(&mut search);
+    (bench, search)
+}
+
+#[test]
+fn a_search_of_an_area_counts_for_what_it_has_looked_at_also_if_it_was_given_up() {
+    for (members, status) in [(20_000, Status::Ok), (200_000, Status::Overflow)] {
+        let (mut bench, search) = crowded(members);
+        let (before, stamp) = (bench.store.handled_bytes(), bench.store.stamp());
+        let operation = Operation::Ask { call: &search, peek: true };
+        let read = bench.store.read(&Command { key: b"places", operation }, stamp);
+        assert!(matches!(read, ReadOutcome::Done(outcome) if outcome.status == status));
+        assert!(bench.store.handled_bytes() - before > 300 * members as u64);
+    }
+}
+
+#[test]
+fn a_transaction_searches_no_more_areas_than_there_is_time_for() {
+    let ((mut bench, search), mut commands) = (crowded(20_000), Vec::new());
+    let operation = Operation::Ask { call: &search, peek: true };
+    (0..100).for_each(|_| Command { key: b"places", operation }.encode(&mut commands));
+    let done = |value: &[u8]| {
+        answers(value, Token::default()).filter(|one| one.0.status == Status::Ok).count()
+    };
+    let written = bench.apply("", together(&commands).expect("a transaction"));
+    assert_eq!(done(written.value.as_deref().unwrap_or_default()), 10);
+    let (operation, stamp) =
+        (Operation::ReadTransaction { commands: &commands }, bench.store.stamp());
+    let read = bench.store.read(&Command { key: b"", operation }, stamp);
+    assert!(matches!(read, ReadOutcome::Done(read) if done(read.value.unwrap_or_default()) == 10));
 }
