@@ -13,8 +13,8 @@
 //! [`scripts`].
 //!
 //! Limits: a session takes no input while it has 1,024 requests under way, or fewer that are much
-//! work or have long answers, or 1 MiB of replies unsent. It has to be closed when it owes 64 MiB.
-//! An idle session holds no buffers.
+//! work or have long answers, or 1 MiB of replies unsent. It has to be closed when it owes 64 MiB,
+//! besides values that cannot be asked for again. An idle session holds no buffers.
 
 pub mod binary;
 pub mod clients;

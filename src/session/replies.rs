@@ -3,8 +3,9 @@
 //! Clients get their replies in the order of their requests; the engine answers in any order. Each
 //! request takes a slot in a ring. A reply for the head of the ring is encoded straight into the
 //! output; one that comes early is encoded into a stash and copied when its turn comes. A request
-//! over several keys or shards has parts, whose replies are combined in its slot. A value that is
-//! too long to come at once is gathered behind the queue's back (`long_reads`).
+//! over several keys or shards has parts, whose replies are combined in its slot. Long replies have
+//! buffers of their own (`apart`), and a value that is too long to come at once is gathered behind
+//! the queue's back (`long_reads`).
 //!
 //! In steady state short replies allocate nothing: ring and stash keep their memory while the
 //! connection is busy, the output buffer comes from a pool and goes back when it is flushed.
@@ -13,12 +14,15 @@
 //! - Every slot gets exactly one outcome. Replies for unknown slots and second replies are ignored.
 //! - A failed part makes the whole request fail: *unknown* beats *not done* beats *done*; and a
 //!   write that is done in part and not done in part is *unknown*, never *not done*.
-//! - Output and stash together never exceed [`OUTPUT_BYTES_MAX`] by more than one reply; beyond it
-//!   reads of many keys are refused, and of long strings and collections before that. If that is
+//! - Output and stash together never exceed 64 MiB and its `credit` by more than one reply; beyond
+//!   it reads of many keys are refused, and of long strings and collections before that. If that is
 //!   not enough, the queue is *overflowed*, forgets everything, and the connection must be closed.
 
+mod apart;
 mod chains;
+mod context;
 mod core_reads;
+mod credit;
 mod followed_reads;
 mod labor;
 mod long_reads;
@@ -30,7 +34,6 @@ mod stash;
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use proto::limits::OUTPUT_BYTES_MAX;
 use shards::collections::{Kind, answer_bytes};
 use shards::command::{Command, Operation};
 use shards::headroom::HeadroomBuffer;
@@ -38,12 +41,15 @@ use shards::ids::ShardId;
 use shards::reply::{Class, Reply, Status, Token};
 use shards::request::{ReadFrom, RequestBatch};
 
-use crate::commands::binary::BinaryReply;
 use crate::commands::render::RespReply;
 use crate::session::context::BufferPool;
+use apart::{APART_BYTES_MIN, Apart};
 use chains::Chains;
+pub use context::ReplyContext;
 pub use core_reads::CoreReads;
 use core_reads::Share;
+#[cfg(test)]
+pub use credit::CORE_CREDIT_BYTES;
 use followed_reads::PartialRead;
 use labor::{Labor, elements_of};
 use long_reads::LongReads;
@@ -56,73 +62,6 @@ pub use questions::QUESTIONS_MAX;
 use questions::{Answer, OWED_BYTES_MAX, Questions, Topic, weight_of, weight_of_keys};
 pub use questions::{TransactionWeight, fitting, has_room_beside, is_want_of_room};
 use stash::{Span, Stash};
-
-/// How the outcome of a request is put into words, with what the protocol needs for it.
-#[derive(Clone, Copy, Debug)]
-pub enum ReplyContext {
-    /// RESP.
-    Resp(RespReply),
-    /// memcached's binary protocol.
-    Binary(BinaryReply),
-}
-
-impl ReplyContext {
-    /// Appends the encoding of `reply` to `out`. `held` is what the request left with
-    /// [`ReplyQueue::hold`].
-    fn render(self, reply: &Reply, value: Option<&[u8]>, held: &[u8], out: &mut Vec<u8>) {
-        match self {
-            ReplyContext::Resp(context) => context.render(reply, value, held, out),
-            ReplyContext::Binary(context) => context.render(reply, value, held, out),
-        }
-    }
-
-    /// Appends what stands before the value of `reply`, which has `length` bytes.
-    fn render_value_start(self, reply: &Reply, length: usize, held: &[u8], out: &mut Vec<u8>) {
-        match self {
-            ReplyContext::Resp(context) => context.render_value_start(length, out),
-            ReplyContext::Binary(context) => context.render_value_start(reply, length, held, out),
-        }
-    }
-
-    /// Appends what stands behind a value.
-    fn render_value_end(self, out: &mut Vec<u8>) {
-        if let ReplyContext::Resp(context) = self {
-            context.render_value_end(out);
-        }
-    }
-
-    /// Whether the client wants to hear nothing.
-    fn is_silent(self) -> bool {
-        matches!(self, ReplyContext::Resp(RespReply { is_silent: true, .. }))
-    }
-
-    /// Appends the error for a write of which only parts were carried out.
-    fn render_partly_done(self, held: &[u8], out: &mut Vec<u8>) {
-        match self {
-            ReplyContext::Resp(context) => context.render_partly_done(out),
-            ReplyContext::Binary(context) => {
-                let reply = Reply::bare(Token::default(), Status::DeadlinePassed);
-                context.render(&reply, None, held, out);
-            }
-        }
-    }
-
-    /// Appends the error for what would make a connection owe more than it may.
-    fn render_too_much(self, out: &mut Vec<u8>) {
-        match self {
-            ReplyContext::Resp(context) => context.render_too_much(out),
-            ReplyContext::Binary(_) => {}
-        }
-    }
-
-    /// Appends what stands before the parts of an [`Aggregate::Array`].
-    fn render_array_header(self, length: usize, out: &mut Vec<u8>) {
-        match self {
-            ReplyContext::Resp(context) => context.render_array_header(length, out),
-            ReplyContext::Binary(_) => {}
-        }
-    }
-}
 
 /// How the replies to the parts of a request become one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -167,6 +106,8 @@ struct Slot {
     /// Whether it may write, or a part of it.
     is_write: bool,
     is_script: bool,
+    /// Whether its reply is among those that are kept [`Apart`].
+    is_apart: bool,
     /// The worst failure of a part so far.
     failure: Option<Status>,
     /// Whether a part that writes is done.
@@ -196,12 +137,29 @@ impl Slot {
             shard: ShardId(0),
             is_write: false,
             is_script: false,
+            is_apart: false,
             failure: None,
             some_written: false,
             total: 0,
             partial: None,
             question_weight: 0,
             since_us: 0,
+        }
+    }
+
+    /// Whether it is only known how long its reply is when that is put into words.
+    #[inline]
+    fn may_be_withheld(&self) -> bool {
+        self.question_weight > 0 && self.partial.is_none()
+    }
+
+    /// Appends the error that stands for such a reply where there is no room for it.
+    #[cold]
+    fn render_withheld(&self, held: &[u8], out: &mut Vec<u8>) {
+        let withheld = Reply::bare(Token::default(), Status::AnswersTooLong);
+        match self.is_write {
+            true => self.context.render(&withheld, None, held, out),
+            false => self.context.render_too_much(out),
         }
     }
 }
@@ -221,6 +179,7 @@ pub struct ReplyQueue {
     parts_head: u32,
     stash: Stash,
     held: Stash,
+    apart: Option<Box<Apart>>,
     output: Output,
     /// When the first request came whose reply is not sent; zero if output must not wait.
     unsent_since_us: u32,
@@ -378,8 +337,9 @@ impl ReplyQueue {
         }
         let length = value.map_or(0, <[u8]>::len);
         if !self.has_room_for_string(length)
-            && self.slots.get(offset).is_some_and(|slot| slot.partial.is_some())
+            && let Some(partial) = self.slots.get(offset).and_then(|slot| slot.partial)
             && !self.is_needless_part(reply, length)
+            && !(partial.is_followed && self.make_room(self.buffered_bytes(), length))
         {
             let refusal = Reply { status: Status::Overloaded, ..*reply };
             return self.reply(&refusal, None, buffers, requests);
@@ -482,26 +442,38 @@ impl ReplyQueue {
         value: Option<&[u8]>,
         buffers: &mut BufferPool,
     ) {
-        let may_be_refused =
-            |slot: &Slot| slot.question_weight > 0 && !slot.is_write && slot.partial.is_none();
-        let is_question = self.slots.get(offset).is_some_and(may_be_refused);
-        let owed = if is_question { self.buffered_bytes() } else { 0 };
+        let length = value.map_or(0, <[u8]>::len);
+        if length >= APART_BYTES_MIN {
+            return self.conclude_apart(offset, reply, value.unwrap_or_default(), buffers);
+        }
+        let may_be_withheld = self.slots.get(offset).is_some_and(Slot::may_be_withheld);
+        let owed = may_be_withheld.then(|| self.buffered_bytes());
         let Some(slot) = self.slots.get_mut(offset) else { return };
         let out = match offset {
-            0 => self.output.end(buffers, value.map_or(0, <[u8]>::len)),
+            0 => self.output.end(buffers, length),
             _ => &mut self.stash.bytes,
         };
         let start = out.len();
         slot.context.render(reply, value, self.held.get(slot.held), out);
-        // How long an answer about a collection is, is known only now.
-        if is_question && owed + out.len() - start > OWED_BYTES_MAX {
-            out.truncate(start);
-            slot.context.render_too_much(out);
-        }
         slot.waiting = 0;
-        if offset > 0 {
-            slot.encoded = self.stash.keep_from(start);
+        // How long an answer about a collection is, is known only now.
+        if let Some(owed) = owed.filter(|owed| owed + out.len() - start > OWED_BYTES_MAX) {
+            let (slot, bytes) = (*slot, out.len() - start);
+            if !self.keeps_answer(&slot, owed, bytes) {
+                let out = if offset == 0 { self.output.last() } else { &mut self.stash.bytes };
+                out.truncate(start);
+                slot.render_withheld(self.held.get(slot.held), out);
+            }
         }
+        if offset > 0 {
+            self.slots[offset].encoded = self.stash.keep_from(start);
+        }
+    }
+
+    /// Whether the answer to a question is kept that has so many bytes, beside those that are
+    /// `owed`. That of a write cannot be asked for again.
+    fn keeps_answer(&mut self, slot: &Slot, owed: usize, bytes: usize) -> bool {
+        owed + bytes <= OWED_BYTES_MAX || (slot.is_write && self.make_room(owed, bytes))
     }
 
     /// Takes the next slot for a request that somebody else carries out, with
@@ -538,7 +510,7 @@ impl ReplyQueue {
 
     /// Answers the transaction that has the number `sequence` with `reply`; or with what `refuse`
     /// appends, if the connection would owe too much with that and others. The shards have answered
-    /// with `answered_bytes`, whatever was kept of that, and one may have `had_no_room`.
+    /// with `answered_bytes` or searched as many, kept or not, and one may have `had_no_room`.
     pub fn finish_transaction(
         &mut self,
         sequence: u32,
@@ -711,6 +683,8 @@ impl ReplyQueue {
                 let output = self.output.end(buffers, encoded.length as usize);
                 output.extend_from_slice(self.stash.get(encoded));
                 self.stash.release(encoded);
+            } else if slot.is_apart {
+                self.emit_apart();
             }
             self.slots.pop_front();
             self.head = self.head.wrapping_add(1);
@@ -815,7 +789,7 @@ impl ReplyQueue {
     }
 
     fn check_overflow(&mut self) {
-        if self.buffered_bytes() > OUTPUT_BYTES_MAX && !self.refuse_arrays() {
+        if self.buffered_bytes() > self.owed_bytes_max() && !self.refuse_arrays() {
             self.overflowed = true;
             self.output = Output::default();
             self.slots.clear();
@@ -823,7 +797,7 @@ impl ReplyQueue {
             self.stash.forget();
             self.held.forget();
             self.long_reads = LongReads::default();
-            self.gathered = 0;
+            (self.gathered, self.apart) = (0, None);
         }
     }
 
@@ -841,7 +815,7 @@ impl ReplyQueue {
                 self.stash.release(std::mem::take(&mut part.encoded));
             }
         }
-        self.buffered_bytes() <= OUTPUT_BYTES_MAX
+        self.buffered_bytes() <= self.owed_bytes_max()
     }
 
     /// Whether reads count as uses of their keys from now on.
@@ -878,6 +852,7 @@ impl ReplyQueue {
     /// Drops the first `count` bytes of [`output`](Self::output), which have been sent.
     pub fn consume_output(&mut self, count: usize, buffers: &mut BufferPool) {
         self.output.consume(count, buffers);
+        self.pay_back();
         let next = self.slots.front().filter(|_| self.output().is_empty());
         self.unsent_since_us = next.map_or(0, |slot| slot.since_us);
         self.has_unsent_reads = false;
@@ -897,7 +872,8 @@ impl ReplyQueue {
 
     /// Bytes of replies that are not sent.
     pub fn buffered_bytes(&self) -> usize {
-        self.output.len() + self.stash.live + self.held.live + self.gathered
+        let apart_bytes = self.apart.as_ref().map_or(0, |apart| apart.bytes);
+        self.output.len() + self.stash.live + self.held.live + self.gathered + apart_bytes
     }
 
     /// Requests, answered or not, whose replies are not in the output.

@@ -1,5 +1,6 @@
 //! Sessions driven with bytes, against a small engine in memory that answers in shuffled order.
 
+mod credit;
 mod fake_engine;
 mod followed_reads;
 mod limits;

@@ -11,7 +11,7 @@
 //!
 //! What it does not limit: replies that are here and that clients do not take. For reads of many
 //! keys, of collections and of whole values it only keeps the sum that
-//! [`questions`](super::questions) go by.
+//! [`questions`](super::questions) go by, and likewise that of all [`credit`](super::credit).
 //!
 //! Invariants:
 //! - Who reads on holds a [`Place`], which is free again when that is dropped, however the read or
@@ -25,6 +25,7 @@ use std::rc::Rc;
 
 use shards::ids::Nanos;
 
+use super::credit::CORE_CREDIT_BYTES;
 use super::long_reads::halvings;
 use crate::durations::Durations;
 
@@ -42,6 +43,8 @@ pub struct CoreReads {
     known_bytes: Cell<usize>,
     /// and apart from that those of connections that have had none.
     guessed_bytes: Cell<usize>,
+    /// The [credit](super::credit) of all connections.
+    lent_bytes: Cell<usize>,
     taken: Cell<u32>,
     /// The connections that wait for a place, and since when.
     waiting: RefCell<VecDeque<(u32, Nanos)>>,
@@ -80,7 +83,8 @@ enum Turn {
 pub(super) struct Share {
     core: Rc<CoreReads>,
     unanswered: u32,
-    expected_bytes: usize,
+    expected_bytes: u32,
+    credit_bytes: u32,
     is_known: bool,
     turn: Turn,
 }
@@ -88,7 +92,8 @@ pub(super) struct Share {
 impl Share {
     /// The share of a connection that has asked for nothing yet.
     pub fn new(core: Rc<CoreReads>) -> Self {
-        Share { core, unanswered: 0, expected_bytes: 0, is_known: false, turn: Turn::Absent }
+        let turn = Turn::Absent;
+        Share { core, unanswered: 0, expected_bytes: 0, credit_bytes: 0, is_known: false, turn }
     }
 
     /// Notes that the engine was asked for something.
@@ -114,10 +119,40 @@ impl Share {
     pub fn expect_answers(&mut self, bytes: usize, is_known: bool) -> usize {
         let CoreReads { known_bytes, guessed_bytes, .. } = &*self.core;
         let sum = |is_known| if is_known { known_bytes } else { guessed_bytes };
-        sum(self.is_known).update(|sum| sum - self.expected_bytes);
-        sum(is_known).update(|sum| sum + bytes);
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        sum(self.is_known).update(|sum| sum - self.expected_bytes as usize);
+        sum(is_known).update(|sum| sum + bytes as usize);
         (self.expected_bytes, self.is_known) = (bytes, is_known);
         known_bytes.get() + if is_known { 0 } else { guessed_bytes.get() }
+    }
+
+    /// What it has borrowed.
+    #[inline]
+    pub fn credit_bytes(&self) -> usize {
+        self.credit_bytes as usize
+    }
+
+    /// Borrows so many bytes more, if the core has them.
+    pub fn borrow(&mut self, bytes: usize) -> bool {
+        let lent_bytes = self.core.lent_bytes.get() + bytes;
+        if lent_bytes <= CORE_CREDIT_BYTES {
+            self.core.lent_bytes.set(lent_bytes);
+            self.credit_bytes += bytes as u32;
+        }
+        lent_bytes <= CORE_CREDIT_BYTES
+    }
+
+    /// The core has nothing more to lend.
+    #[cfg(test)]
+    pub fn lend_all_to_others(&self) {
+        self.core.lent_bytes.set(CORE_CREDIT_BYTES);
+    }
+
+    /// Pays back all but so many bytes.
+    pub fn pay_back_beyond(&mut self, kept_bytes: usize) {
+        let bytes = self.credit_bytes().saturating_sub(kept_bytes);
+        self.core.lent_bytes.update(|lent_bytes| lent_bytes - bytes);
+        self.credit_bytes -= bytes as u32;
     }
 
     /// When the core last looked at the clock, in microseconds that begin anew every hour or so,
@@ -177,6 +212,7 @@ impl Drop for Share {
     fn drop(&mut self) {
         self.core.unanswered.set(self.core.unanswered.get() - self.unanswered as usize);
         self.expect_answers(0, false);
+        self.pay_back_beyond(0);
     }
 }
 

@@ -37,7 +37,7 @@ pub(super) struct PartialRead {
     /// What it counts for as a question, if it is among the first to ask for the whole.
     weight_at_first: u8,
     /// Whether a write has followed it. Then one has followed all earlier reads of its key.
-    is_followed: bool,
+    pub is_followed: bool,
 }
 
 impl ReplyQueue {

@@ -30,7 +30,7 @@ use std::ops::{Index, IndexMut};
 use std::rc::Rc;
 
 use ahash::HashMap;
-use proto::limits::{OUTPUT_BYTES_MAX, OUTPUT_HIGH_WATER_BYTES, REQUESTS_IN_FLIGHT_MAX};
+use proto::limits::OUTPUT_HIGH_WATER_BYTES;
 use shards::command::{Command, HALVINGS_MAX, Operation, WHOLE_BYTES_MAX, part_len_max};
 use shards::ids::{ShardId, Version};
 use shards::reply::{Reply, Status, Token};
@@ -47,10 +47,6 @@ const PARTS_UNDER_WAY_MAX: usize = 2;
 const RESTARTS_MAX: u32 = 3;
 /// Reads of which one connection gets values of up to a megabyte whole, at the same time.
 const WHOLE_READS: usize = 8;
-/// A string of so many bytes always has room,
-const SHORT_STRING_BYTES: usize = 512;
-/// since longer ones leave this much for the other replies of their connection.
-const RESERVED_BYTES: usize = 2 * SHORT_STRING_BYTES * REQUESTS_IN_FLIGHT_MAX;
 
 /// What was asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -239,15 +235,6 @@ pub(super) fn halvings(in_front: usize, whole_reads: usize) -> u8 {
 }
 
 impl ReplyQueue {
-    /// Whether a read may keep so many bytes of a string. That may be gone when it is asked for
-    /// again, so it is refused only where the connection would be closed otherwise.
-    #[inline]
-    pub(super) fn has_room_for_string(&self, bytes: usize) -> bool {
-        bytes <= SHORT_STRING_BYTES
-            || self.buffered_bytes() + bytes + RESERVED_BYTES <= OUTPUT_BYTES_MAX
-            || self.keeps_all_strings
-    }
-
     /// Whether a reply with `length` bytes is a part of a value whose read waits for the whole. It
     /// is not kept, and so needs no room.
     #[cold]
@@ -255,12 +242,6 @@ impl ReplyQueue {
         let awaits_whole = |index| self.long_reads[index].progress == Progress::AwaitingWhole;
         reply.number > length as u64
             && self.long_reads.find(reply.token.sequence).is_some_and(awaits_whole)
-    }
-
-    /// No string is refused from now on: its replies are parts of one, and would be too much
-    /// however often that is asked for.
-    pub fn keep_all_strings(&mut self) {
-        self.keeps_all_strings = true;
     }
 
     /// Asks for the whole value of the read at `offset`, which has asked for a part before.

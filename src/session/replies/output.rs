@@ -12,6 +12,9 @@ use crate::session::context::BufferPool;
 
 /// Bytes that were sent already and may stay at the front of a buffer before the rest is moved.
 const SENT_BYTES_KEPT: usize = 256 << 10;
+/// Behind so many bytes replies go to another buffer. One that grew on would be copied whenever it
+/// did, and none of its memory would be free before all is sent.
+const BUFFER_FULL_BYTES: usize = 8 << 20;
 
 /// See the module's description.
 #[derive(Debug, Default)]
@@ -27,9 +30,17 @@ pub(super) struct Output {
 impl Output {
     /// The end of the output, with a buffer for about `length` bytes more if it has none.
     pub fn end(&mut self, buffers: &mut BufferPool, length: usize) -> &mut Vec<u8> {
+        if self.last.buffer_mut().len() >= BUFFER_FULL_BYTES {
+            self.earlier.push(std::mem::take(&mut self.last));
+        }
         if self.last.capacity() == 0 {
             self.last = buffers.take_for(length).into();
         }
+        self.last()
+    }
+
+    /// What [`end`](Self::end) has returned last.
+    pub fn last(&mut self) -> &mut Vec<u8> {
         self.last.buffer_mut()
     }
 

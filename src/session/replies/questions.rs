@@ -4,7 +4,7 @@
 //! return a value or elements, and transactions. A connection may not owe too much. So it begins
 //! with few, and goes on with as many as would come to [`ANSWERS_BYTES`] if all were as long as
 //! those that came last. If they are much longer after all, reads and transactions that would make
-//! it owe more than [`OWED_BYTES_MAX`] get an error in their place.
+//! it owe more than [`OWED_BYTES_MAX`] get an error in their place, and other writes take `credit`.
 //!
 //! All connections of a core share its links, and the time that it takes to put answers into words.
 //! While they expect much together, one that expects more than a little waits for an answer before
@@ -36,7 +36,7 @@ pub const QUESTIONS_MAX: usize = 128;
 const KEYS_PER_QUESTION: usize = REQUESTS_IN_FLIGHT_MAX / QUESTIONS_MAX;
 /// What a question counts for that looks at a whole list, however long that is.
 const SEARCH_WEIGHT: u16 = QUESTIONS_MAX as u16 / 4;
-/// What a delivery of a stream's entries counts for. It cannot be refused once it is answered, and
+/// What a delivery of a stream's entries counts for. It has happened once it is answered, and
 /// a consumer that has found nothing for long may find a megabyte with each of the next ones.
 const DELIVERY_WEIGHT: u16 = 4;
 /// See the module's description. In RESP they have up to three times as many bytes.

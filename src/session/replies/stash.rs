@@ -19,6 +19,8 @@ pub(super) struct Stash {
 
 /// Size from which a stash is worth compacting, in bytes.
 const STASH_COMPACT_BYTES: usize = 64 << 10;
+/// An empty one keeps no more memory: twice what the questions of a connection usually come to.
+const STASH_KEPT_BYTES: usize = 16 << 20;
 
 impl Stash {
     pub fn add(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> Span {
@@ -46,6 +48,9 @@ impl Stash {
         self.live -= (span.length as usize).min(self.live);
         if self.live == 0 {
             self.bytes.clear();
+            if self.bytes.capacity() > STASH_KEPT_BYTES {
+                self.forget();
+            }
         }
     }
 

@@ -213,8 +213,16 @@ fn a_write_follows_as_many_reads_as_there_is_room_for_among_the_questions() {
 }
 
 #[test]
+fn lmpop_waits_for_more_reads_of_its_key_than_it_may_follow() {
+    let mut rig = filled(1, b"value");
+    rig.feed(format!("{}LMPOP 1 0 LEFT\r\n", "GET 0\r\n".repeat(QUESTIONS_MAX)).as_bytes());
+    assert_eq!(rig.pending, b"LMPOP 1 0 LEFT\r\n");
+}
+
+#[test]
 fn long_values_that_follow_short_ones_are_refused_only_where_the_connection_would_be_closed() {
     let mut rig = filled(1, &vec![b'v'; VALUE_BYTES]);
+    rig.session.connection.replies.use_up_credit();
     rig.exchange(&b"GET k\r\nSET k short\r\n".repeat(8));
     rig.feed(&b"GET 0\r\nPERSIST 0\r\n".repeat(KEYS));
     rig.feed(format!("{}GET k\r\n", "GET 0\r\n".repeat(300)).as_bytes());
@@ -231,6 +239,7 @@ fn a_value_that_has_come_whole_is_not_lost_for_want_of_room_for_its_start() {
     // Values of this length leave less room than a start takes.
     let bytes = 1_000_000;
     let mut rig = filled(2, &vec![b'v'; bytes]);
+    rig.session.connection.replies.use_up_credit();
     rig.exchange(&b"GET k\r\nSET k short\r\n".repeat(8));
     let run = |rig: &mut Rig| rig.engine.run(&std::mem::take(&mut rig.requests), rig.now.wall);
     rig.feed(format!("{}GET 1\r\n", "GET k\r\n".repeat(8)).as_bytes());

@@ -3,7 +3,6 @@
 use proto::limits::{OUTPUT_BYTES_MAX, OUTPUT_HIGH_WATER_BYTES, REQUESTS_IN_FLIGHT_MAX};
 use proto::resp::encode;
 use shards::command::VALUE_BYTES_MAX;
-use shards::reply::{Reply, Status, Token};
 
 use super::Rig;
 use crate::session::PortKind;
@@ -71,28 +70,17 @@ fn input_stops_while_replies_are_not_fetched() {
 
 #[test]
 fn a_connection_that_owes_too_much_is_closed() {
-    for is_head_answered in [true, false] {
-        let mut rig = Rig::new(PortKind::AnyCore);
-        // What writes return cannot be refused, and after short answers many are under way.
-        rig.exchange(&b"GETDEL k\r\n".repeat(8));
-        let first = rig.session.next_sequence() + u32::from(!is_head_answered);
-        rig.feed(&b"GETDEL k\r\n".repeat(100));
-        let value = vec![b'v'; 1 << 20];
-        let mut answered = 0;
-        for sequence in first..100 {
-            let token = Token { connection: 7, sequence, part: 0 };
-            let reply = Reply::bare(token, Status::Ok);
-            rig.reply(reply, Some(&value));
-            if rig.session.is_aborted() {
-                break;
-            }
-            answered += 1;
-        }
-        assert_eq!(answered, OUTPUT_BYTES_MAX / (1 << 20) - 1);
-        assert!(rig.session.is_closing());
-        assert!(!rig.session.wants_input());
-        assert_eq!(rig.session.connection.replies.buffered_bytes(), 0);
+    let mut rig = Rig::new(PortKind::AnyCore);
+    let replies = &mut rig.session.connection.replies;
+    let message = vec![b'v'; 1 << 20];
+    for _ in 0..OUTPUT_BYTES_MAX / message.len() {
+        replies.push(&mut rig.buffers, |out| out.extend_from_slice(&message));
     }
+    assert!(!replies.is_overflowed());
+    replies.push(&mut rig.buffers, |out| out.push(b'v'));
+    assert!(rig.session.is_aborted() && rig.session.is_closing());
+    assert!(!rig.session.wants_input());
+    assert_eq!(rig.session.unsent_bytes(), 0);
 }
 
 #[test]
@@ -171,7 +159,7 @@ fn an_idle_session_holds_no_buffers() {
     assert_eq!(rig.session.connection.replies.capacity_bytes(), 0);
     assert_eq!(rig.command("GET a"), "$1\r\nb\r\n");
     // What a connection costs without its socket.
-    assert!(size_of::<crate::session::Session>() <= 776);
+    assert!(size_of::<crate::session::Session>() <= 784);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use proto::resp::encode;
 use shards::command::{PART_BYTES_MAX, PART_BYTES_MIN, WHOLE_BYTES_MAX};
-use shards::reply::{Reply, Status, Token};
+use shards::reply::Status;
 
 use super::Rig;
 use crate::session::PortKind;
@@ -232,14 +232,10 @@ fn a_long_write_of_a_client_that_ended_its_input_is_carried_out() {
 #[test]
 fn a_connection_that_owes_too_much_ends_also_within_a_long_write() {
     let mut rig = rig();
-    rig.exchange(&request(&[b"GETDEL", b"a"]).repeat(8));
-    let input = [request(&[b"GETDEL", b"a"]).repeat(70), request(&[b"SET", b"k", &[1; 1 << 20]])];
-    rig.feed(&input.concat());
-    let value = vec![b'v'; 1 << 20];
-    for sequence in 9..78 {
-        let reply = Reply::bare(Token { connection: 7, sequence, part: 0 }, Status::Ok);
-        rig.reply(reply, Some(&value));
-    }
+    rig.feed(&request(&[b"SET", b"k", &vec![1; 2 << 20]]));
+    assert!(rig.session.connection.errand.is_some());
+    let messages = |out: &mut Vec<u8>| out.resize(proto::limits::OUTPUT_BYTES_MAX + 1, b'v');
+    rig.session.connection.replies.push(&mut rig.buffers, messages);
     assert!(rig.session.is_aborted() && !rig.session.wants_input());
     rig.feed(b"PING\r\n");
     assert!(rig.pending.is_empty());

@@ -1,0 +1,85 @@
+//! What the reply queue knows of protocols: whom to ask for the words of an outcome.
+
+use shards::reply::{Reply, Status, Token};
+
+use crate::commands::binary::BinaryReply;
+use crate::commands::render::RespReply;
+
+/// How the outcome of a request is put into words, with what the protocol needs for it.
+#[derive(Clone, Copy, Debug)]
+pub enum ReplyContext {
+    /// RESP.
+    Resp(RespReply),
+    /// memcached's binary protocol.
+    Binary(BinaryReply),
+}
+
+impl ReplyContext {
+    /// Appends the encoding of `reply` to `out`. `held` is what the request left with
+    /// [`ReplyQueue::hold`](super::ReplyQueue::hold).
+    pub(super) fn render(
+        self,
+        reply: &Reply,
+        value: Option<&[u8]>,
+        held: &[u8],
+        out: &mut Vec<u8>,
+    ) {
+        match self {
+            ReplyContext::Resp(context) => context.render(reply, value, held, out),
+            ReplyContext::Binary(context) => context.render(reply, value, held, out),
+        }
+    }
+
+    /// Appends what stands before the value of `reply`, which has `length` bytes.
+    pub(super) fn render_value_start(
+        self,
+        reply: &Reply,
+        length: usize,
+        held: &[u8],
+        out: &mut Vec<u8>,
+    ) {
+        match self {
+            ReplyContext::Resp(context) => context.render_value_start(length, out),
+            ReplyContext::Binary(context) => context.render_value_start(reply, length, held, out),
+        }
+    }
+
+    /// Appends what stands behind a value.
+    pub(super) fn render_value_end(self, out: &mut Vec<u8>) {
+        if let ReplyContext::Resp(context) = self {
+            context.render_value_end(out);
+        }
+    }
+
+    /// Whether the client wants to hear nothing.
+    pub(super) fn is_silent(self) -> bool {
+        matches!(self, ReplyContext::Resp(RespReply { is_silent: true, .. }))
+    }
+
+    /// Appends the error for a write of which only parts were carried out.
+    pub(super) fn render_partly_done(self, held: &[u8], out: &mut Vec<u8>) {
+        match self {
+            ReplyContext::Resp(context) => context.render_partly_done(out),
+            ReplyContext::Binary(context) => {
+                let reply = Reply::bare(Token::default(), Status::DeadlinePassed);
+                context.render(&reply, None, held, out);
+            }
+        }
+    }
+
+    /// Appends the error for what would make a connection owe more than it may.
+    pub(super) fn render_too_much(self, out: &mut Vec<u8>) {
+        match self {
+            ReplyContext::Resp(context) => context.render_too_much(out),
+            ReplyContext::Binary(_) => {}
+        }
+    }
+
+    /// Appends what stands before the parts of an [array](super::Aggregate::Array).
+    pub(super) fn render_array_header(self, length: usize, out: &mut Vec<u8>) {
+        match self {
+            ReplyContext::Resp(context) => context.render_array_header(length, out),
+            ReplyContext::Binary(_) => {}
+        }
+    }
+}
