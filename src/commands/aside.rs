@@ -174,6 +174,11 @@ impl Aside {
         self.connection.replies.reply(reply, value, buffers, &mut self.asked);
     }
 
+    /// How much work it was, if `reply` is about to answer a search of an area.
+    pub fn searched_bytes(&self, reply: &Reply) -> usize {
+        self.connection.replies.searched_bytes(reply)
+    }
+
     /// Takes the reply of a script, whose place is `sequence`.
     pub fn finish_script(&mut self, sequence: u32, reply: &[u8], buffers: &mut BufferPool) {
         self.connection.finish_script(sequence, reply, buffers);

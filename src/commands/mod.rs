@@ -105,15 +105,25 @@ pub fn execute(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>) -> E
 #[inline]
 fn company(execution: &Execution<'_, '_>, spec: &CommandSpec, arguments: Arguments<'_>) -> Company {
     match spec.flags.company() {
-        Company::Scripts if !hyperloglog::counts_one(spec, arguments) => Company::Scripts,
-        Company::Nothing if !streams::reading::is_one_request(spec, arguments) => Company::Nothing,
+        company @ (Company::Scripts | Company::Nothing) if !is_one_request(spec, arguments) => {
+            company
+        }
         _ if !execution.connection.has_scripts() => Company::All,
         _ if scripts::may_be_passed_by(execution, spec, arguments) => Company::All,
         _ => Company::Requests,
     }
 }
 
-/// The same, whatever is under way. `spec` is what the first word stands for.
+/// Whether a command that may take several steps takes none with these arguments.
+#[inline(never)]
+fn is_one_request(spec: &CommandSpec, arguments: Arguments<'_>) -> bool {
+    hyperloglog::counts_one(spec, arguments)
+        || streams::reading::is_one_request(spec, arguments)
+        || geography::search::stores_nothing(spec, arguments)
+        || taking::pops_one_key(spec, arguments)
+}
+
+/// Carries a command out, whatever is under way. `spec` is what the first word stands for.
 fn execute_now(
     execution: &mut Execution<'_, '_>,
     spec: Option<&'static CommandSpec>,
@@ -156,6 +166,7 @@ fn room_behind(
     match spec.group {
         _ if !spec.flags.has(table::WRITE) => Some(room),
         table::Group::Server => replies.room_behind(room, b""),
+        _ if taking::pops_one_key(spec, arguments) => replies.room_behind(room, arguments.at(2)),
         _ => spec.keys.of(arguments).try_fold(room, |room, key| replies.room_behind(room, key)),
     }
 }

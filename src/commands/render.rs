@@ -160,6 +160,11 @@ impl RespReply {
         }
     }
 
+    /// Whether it is the reply to a search of an area.
+    pub fn is_of_search(self) -> bool {
+        matches!(self.shape, Shape::Collected(Form::Found(_)))
+    }
+
     /// Appends what stands before a value of `length` bytes that follows.
     pub fn render_value_start(self, length: usize, out: &mut Vec<u8>) {
         encode::bulk_start(out, length);

@@ -6,6 +6,7 @@
 //! ([`waiting`](crate::waiting)), and takes when it is offered something. Taking is an ordinary
 //! write, so that an element goes to a client that is there, or stays. A single key is not looked
 //! at first, which saves a trip; unless the client had to wait last time, and would write in vain.
+//! LMPOP and ZMPOP of a single key are no errands, but plain writes.
 //!
 //! Invariants: at most one write is under way for each errand; the client is answered when it has
 //! taken something, when its time is over, or with an error; then it is in no line any more.
@@ -23,10 +24,11 @@ use shards::reply::{Class, Reply, Status};
 use shards::request::ReadFrom;
 use shards::transaction::{answers, together};
 
-use crate::commands::collections::Form as CollectionForm;
+use crate::commands::collections::Form;
 use crate::commands::collections::several::{BACK_TO_FRONT, Ends, request_movement};
 use crate::commands::render::Shape;
 use crate::commands::scripts::rounds::Native;
+use crate::commands::table::CommandSpec;
 use crate::commands::{Execution, errors, scripts};
 use crate::session::Connection;
 use crate::session::context::{BufferPool, SessionContext};
@@ -41,7 +43,7 @@ pub(crate) const KEYS_BYTES_MAX: usize = 1 << 20;
 
 /// What the client gets besides the name of the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Form {
+pub enum TakenForm {
     /// An element.
     Element,
     /// A member and its score.
@@ -56,7 +58,7 @@ enum Form {
 #[derive(Debug)]
 enum Taking {
     /// It is removed, from one end.
-    Pop(Pop, Form),
+    Pop(Pop, TakenForm),
     /// It is moved from the first list to the second.
     Move(Ends, [Vec<u8>; 2]),
 }
@@ -317,7 +319,7 @@ impl Taker {
             }
             (Status::Ok, Taking::Pop(_, form)) => {
                 let form = *form;
-                self.finish(replies, buffers, |out| render(&key, form, elements, version, out));
+                self.finish(replies, buffers, |out| form.render(&key, elements, version, out));
             }
             (Status::Ok, Taking::Move(..)) => self.finish(replies, buffers, |out| {
                 let element = { elements }.next().flatten();
@@ -378,24 +380,27 @@ impl Taker {
     }
 }
 
-fn render(key: &[u8], form: Form, taken: Elements<'_>, version: Version, out: &mut Vec<u8>) {
-    let member = |element: &[u8], out: &mut Vec<u8>| {
-        let (score, name) = score_and_name(element);
-        encode::bulk(out, name);
-        encode::double(out, version, score);
-    };
-    encode::array(out, if form == Form::Member { 3 } else { 2 });
-    encode::bulk(out, key);
-    if matches!(form, Form::Elements | Form::Members) {
-        encode::array(out, taken.count());
-    }
-    for element in taken.flatten() {
-        match form {
-            Form::Element | Form::Elements => encode::bulk(out, element),
-            Form::Member => member(element, out),
-            Form::Members => {
-                encode::array(out, 2);
-                member(element, out);
+impl TakenForm {
+    /// Appends the name of a key, and what was taken from it.
+    pub fn render(self, key: &[u8], taken: Elements<'_>, version: Version, out: &mut Vec<u8>) {
+        let member = |element: &[u8], out: &mut Vec<u8>| {
+            let (score, name) = score_and_name(element);
+            encode::bulk(out, name);
+            encode::double(out, version, score);
+        };
+        encode::array(out, if self == TakenForm::Member { 3 } else { 2 });
+        encode::bulk(out, key);
+        if matches!(self, TakenForm::Elements | TakenForm::Members) {
+            encode::array(out, taken.count());
+        }
+        for element in taken.flatten() {
+            match self {
+                TakenForm::Element | TakenForm::Elements => encode::bulk(out, element),
+                TakenForm::Member => member(element, out),
+                TakenForm::Members => {
+                    encode::array(out, 2);
+                    member(element, out);
+                }
             }
         }
     }
@@ -448,7 +453,7 @@ fn wait_and_pop(
     let last = arguments.len() - 1;
     let Some(patience) = execution.patience_at(arguments, last) else { return };
     let keys: Vec<_> = arguments.iter().take(last).skip(1).collect();
-    let form = if kind == Kind::List { Form::Element } else { Form::Member };
+    let form = if kind == Kind::List { TakenForm::Element } else { TakenForm::Member };
     let pop = Pop { kind, is_front, count: 1 };
     execution.take(kind, &keys, patience, Taking::Pop(pop, form));
 }
@@ -489,8 +494,8 @@ fn pop_several(
     let count = usize::try_from(count).unwrap_or(usize::MAX);
     let end = arguments.get(count.saturating_add(2)).unwrap_or_default();
     let (form, ends) = match kind {
-        Kind::SortedSet => (Form::Members, ["MIN", "MAX"]),
-        _ => (Form::Elements, ["LEFT", "RIGHT"]),
+        Kind::SortedSet => (TakenForm::Members, ["MIN", "MAX"]),
+        _ => (TakenForm::Elements, ["LEFT", "RIGHT"]),
     };
     let end = ends.iter().position(|name| end.eq_ignore_ascii_case(name.as_bytes()));
     let option = arguments.get(count.saturating_add(3));
@@ -507,7 +512,16 @@ fn pop_several(
     let (Some(end), Some(amount)) = (end, amount) else { return execution.error(errors::SYNTAX) };
     let keys: Vec<_> = arguments.iter().skip(2).take(count).collect();
     let pop = Pop { kind, is_front: end == 0, count: amount };
+    if let ([key], Patience::None) = (&keys[..], patience) {
+        let (form, none) = (Form::Taken(form), std::iter::empty());
+        return execution.collection_holding(key, form, arguments.from(1), pop.call(), none);
+    }
     execution.take(kind, &keys, patience, Taking::Pop(pop, form));
+}
+
+/// Whether this is LMPOP or ZMPOP of one key, which has nothing to look or wait for.
+pub(super) fn pops_one_key(spec: &CommandSpec, arguments: Arguments<'_>) -> bool {
+    matches!(spec.name, "lmpop" | "zmpop") && parse_integer(arguments.at(1)) == Some(1)
 }
 
 /// BLMOVE source destination LEFT | RIGHT LEFT | RIGHT timeout
@@ -596,7 +610,7 @@ impl Execution<'_, '_> {
             Taking::Move(ends, lists) => {
                 let keys = lists.each_ref().map(Vec::as_slice);
                 let commands = ends.commands(keys[0], keys[1]);
-                return request_movement(self, keys, &commands, CollectionForm::One);
+                return request_movement(self, keys, &commands, Form::One);
             }
             Taking::Pop(pop, form) => (pop, form),
         };
@@ -605,7 +619,7 @@ impl Execution<'_, '_> {
             for key in &named {
                 if stage.collection(key, &[pop.kind])?.is_some() {
                     let (_, taken) = stage.change(key, &pop.call())?;
-                    render(key, form, Elements::of(&taken), version, out);
+                    form.render(key, Elements::of(&taken), version, out);
                     return Ok(());
                 }
             }

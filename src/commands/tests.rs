@@ -4,6 +4,7 @@ mod authentication;
 mod cluster;
 mod collections;
 mod data;
+mod geography;
 mod handshake;
 mod images;
 mod pubsub;

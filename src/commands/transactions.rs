@@ -126,8 +126,7 @@ pub fn may_run_aside(spec: &CommandSpec) -> bool {
 /// Whether the command runs in a transaction as scripts do.
 pub fn runs_as_script(spec: &CommandSpec) -> bool {
     let takes = spec.flags.has(TAKES) && !spec.flags.has(ONE_SLOT);
-    let searches = spec.group == Group::Geo && spec.flags.has(ALONE);
-    spec.flags.has(SCRIPTED) || takes || searches
+    spec.flags.has(SCRIPTED) || takes
 }
 
 /// Beside what a command between MULTI and EXEC may run. What is only queued has to wait for

@@ -427,11 +427,20 @@ impl ReplyQueue {
             let (topic, bytes) = match slot.partial {
                 // That is its length also where this connection had no room for it.
                 Some(_) => (Topic::FollowedRead, reply.number as usize),
-                None => (Topic::Other, answer_bytes(reply.status, value)),
+                None => {
+                    let searched_bytes = slot.context.searched_bytes(reply);
+                    (Topic::Other, searched_bytes.max(answer_bytes(reply.status, value)))
+                }
             };
             let answer = Answer::of(reply.status, bytes);
             self.questions.settle(topic, slot.question_weight, answer, &mut self.share);
         }
+    }
+
+    /// How much work the request was that `reply` is about to answer, if it has searched an area.
+    pub fn searched_bytes(&self, reply: &Reply) -> usize {
+        let slot = self.slots.get(reply.token.sequence.wrapping_sub(self.head) as usize);
+        slot.map_or(0, |slot| slot.context.searched_bytes(reply))
     }
 
     /// Puts the outcome of an [`Aggregate::Single`] into words, in the output or for later.

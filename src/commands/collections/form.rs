@@ -6,8 +6,10 @@ use shards::reply::{Reply, Status};
 
 use crate::commands::errors;
 use crate::commands::geography::PlaceForm;
+use crate::commands::geography::search::FoundForm;
 use crate::commands::glob::{RETRIED_BYTES_MAX, TAKES_TOO_LONG, matches_within};
 use crate::commands::streams::StreamForm;
+use crate::commands::taking::TakenForm;
 
 const NO_ROOM: &str = "ERR the collection would need more memory than its shard has";
 const ANSWER_TOO_LONG: &str =
@@ -70,6 +72,10 @@ pub enum Form {
     Stream(StreamForm),
     /// Places that members stand for.
     Geographic(PlaceForm),
+    /// The members in an area.
+    Found(FoundForm),
+    /// The key that is held for the reply, and what was taken from it.
+    Taken(TakenForm),
 }
 
 impl Form {
@@ -87,6 +93,8 @@ impl Form {
         }
         let elements = Elements::of(value.unwrap_or_default());
         match (self, reply.status) {
+            (Form::Found(form), status) => form.render(status, elements, version, out),
+            (Form::Taken(form), Status::Ok) => form.render(held, elements, version, out),
             (Form::Placed | Form::Ok, Status::Ok) => encode::ok(out),
             (Form::Number, Status::Ok | Status::NotFound) => {
                 encode::integer(out, reply.number as i64);
@@ -106,7 +114,7 @@ impl Form {
                 encode::nil(out, version);
             }
             (Form::Place, Status::Ok) => encode::integer(out, reply.number as i64),
-            (Form::ArrayOrNil | Form::PlaceAndScore, Status::NotFound) => {
+            (Form::ArrayOrNil | Form::PlaceAndScore | Form::Taken(_), Status::NotFound) => {
                 encode::nil_array(out, version);
             }
             (Form::PlaceAndScore, Status::Ok) => {
@@ -204,6 +212,8 @@ impl Form {
             | Form::PlaceAndScore
             | Form::Placed
             | Form::Scanned(_)
+            | Form::Found(_)
+            | Form::Taken(_)
             | Form::Stream(_) => encode::nil(out, version),
         }
     }

@@ -1,21 +1,19 @@
-//! GEOADD and its kin: members of sorted sets that stand for [places](place).
+//! GEOADD and its kin: members of sorted sets that stand for [places](Place).
 //!
 //! Places are scores, so adding, moving and removing them is done by the commands on sorted sets.
-//! A search asks the shard for a few ranges of scores, and leaves out what lies beside the area
-//! ([`search`]).
+//! Searches are in [`search`].
 
-mod place;
 pub(super) mod search;
 
 use proto::resp::request::Arguments;
 use proto::resp::{Version, encode};
+use shards::collections::places::Place;
 use shards::collections::{
     Action, Call, Elements, Kind, push_element, push_scored, score_and_name,
 };
 
 use super::collections::{Form, parse_float};
 use super::{Execution, errors};
-use place::Place;
 
 /// What an answer about places looks like.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,10 +4,8 @@ use super::*;
 use crate::commands::geography::{self, search};
 use Group::Geo;
 
-/// It asks its key in several steps. In a transaction it runs where scripts do.
-const SEARCHES: Flags = READ.and(ALONE);
-/// It may also store what it finds.
-const MAY_STORE: Flags = WRITE.and(ALONE).and(MOVABLE_KEYS);
+/// It may store what it finds. Then it runs where scripts do, and in a transaction in any case.
+const MAY_STORE: Flags = WRITE.and(SCRIPTED).and(MOVABLE_KEYS);
 
 /// A search that may store its result.
 const fn radius(
@@ -34,7 +32,7 @@ pub(super) const GEOGRAPHY: &[CommandSpec] = &[
     command(
         "geosearch",
         -7,
-        SEARCHES,
+        READ,
         ONE_KEY,
         Geo,
         ("6.2.0", "Returns the members in an area."),
@@ -66,14 +64,14 @@ pub(super) const GEOGRAPHY: &[CommandSpec] = &[
     radius(
         "georadius_ro",
         -6,
-        SEARCHES,
+        READ,
         ("3.2.10", "Returns the members around a place."),
         search::around_place,
     ),
     radius(
         "georadiusbymember_ro",
         -5,
-        SEARCHES,
+        READ,
         ("3.2.10", "Returns the members around another."),
         search::around_member,
     ),

@@ -134,16 +134,21 @@ fn a_pattern_that_would_keep_the_core_for_seconds_is_refused() {
     }
 }
 
-/// A write may come between two reads, and move a member from one range of scores to another.
 #[test]
-fn a_search_for_places_reads_all_of_its_area_at_once() {
+fn lmpop_and_zmpop_of_one_key_keep_their_places_in_a_pipeline_and_do_not_stop_it() {
     let mut rig = Rig::new(PortKind::AnyCore);
-    rig.command("GEOADD places -0.01 -0.01 near 0.02 0.02 far 5 5 away");
-    rig.sent.clear();
-    let search = |key| format!("GEOSEARCH {key} FROMLONLAT 0 0 BYRADIUS 10 km ASC");
-    dialogue(&mut rig, &[(&search("places"), "*2 $4 near $3 far")]);
-    assert_eq!(rig.sent.len(), 1);
-    dialogue(&mut rig, &[(&search("none"), "*0")]);
+    rig.feed(b"RPUSH l a b c\r\nLMPOP 1 l RIGHT COUNT 2\r\nZADD z 1 x 2 y\r\nZMPOP 1 z MIN\r\n");
+    rig.feed(b"LMPOP 1 none LEFT\r\nLMPOP 1 z LEFT\r\nLLEN l\r\n");
+    assert_eq!((rig.pending.len(), rig.session.outstanding()), (0, 7));
+    let output = String::from_utf8_lossy(&rig.exchange(b"")).replace("\r\n", " ");
+    let taken = ":3 *2 $1 l *2 $1 c $1 b :2 *2 $1 z *1 *2 $1 x $1 1 *-1 -WRONGTYPE ";
+    assert!(output.starts_with(taken) && output.ends_with(" :1 "), "{output}");
+    rig.feed(b"RPUSH l d\r\nLMPOP 2 none l LEFT\r\n");
+    assert_eq!(
+        rig.session.outstanding(),
+        1,
+        "one that looks at its keys first waits for the write"
+    );
 }
 
 #[test]

@@ -101,6 +101,8 @@ struct Progress {
     answer_bytes: usize,
     /// Answers that were left out, since there was no room for them.
     dropped_bytes: usize,
+    /// How much work its searches of areas were.
+    searched_bytes: usize,
     /// Whether a shard had no room for its part, or for the answers.
     had_no_room: bool,
     queued_count: usize,
@@ -211,7 +213,9 @@ impl Commit {
                 self.progress.answer_bytes = answer_bytes;
                 let answers = answers(value.unwrap_or_default(), Token::default());
                 for ((answer, value), &(_, token)) in answers.zip(tokens) {
-                    self.aside.answer(&Reply { token, ..answer }, value, buffers);
+                    let answer = Reply { token, ..answer };
+                    self.progress.searched_bytes += self.aside.searched_bytes(&answer);
+                    self.aside.answer(&answer, value, buffers);
                 }
             }
             Status::ConditionFailed => {
@@ -251,7 +255,8 @@ impl Commit {
         } else {
             self.take_replies(buffers, &mut out);
         }
-        let outcome = (&out[..], answer_bytes + dropped_bytes, self.progress.had_no_room);
+        let work_bytes = self.progress.searched_bytes.max(answer_bytes + dropped_bytes);
+        let outcome = (&out[..], work_bytes, self.progress.had_no_room);
         replies.finish_transaction(sequence, outcome, buffers, refuse);
         buffers.give(out);
         self.retire(buffers);

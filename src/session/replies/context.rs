@@ -1,5 +1,6 @@
 //! What the reply queue knows of protocols: whom to ask for the words of an outcome.
 
+use shards::collections::places::search_bytes;
 use shards::reply::{Reply, Status, Token};
 
 use crate::commands::binary::BinaryReply;
@@ -49,6 +50,12 @@ impl ReplyContext {
         if let ReplyContext::Resp(context) = self {
             context.render_value_end(out);
         }
+    }
+
+    /// How much work it was, if `reply` is that to a search of an area; else zero.
+    pub(super) fn searched_bytes(self, reply: &Reply) -> usize {
+        let is_search = matches!(self, ReplyContext::Resp(context) if context.is_of_search());
+        if is_search { search_bytes(reply.status, reply.number) } else { 0 }
     }
 
     /// Whether the client wants to hear nothing.
