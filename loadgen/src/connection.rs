@@ -142,6 +142,9 @@ pub struct Connection<W> {
     pub progress_ns: u64,
     /// A start that was due before this was held up by this connection, not by the generator.
     pub excused_until_ns: u64,
+    /// When it was last found full by a start that was not excused. What was due before that had
+    /// been late already: a generator that has stood still fills its connections by itself.
+    pub found_full_ns: u64,
     /// Whether its endpoint lists it as able to take requests.
     pub listed: bool,
     /// Whether it is noted as having something to send.
@@ -169,6 +172,7 @@ impl<W: Wire> Connection<W> {
             attempts: 0,
             progress_ns: 0,
             excused_until_ns: 0,
+            found_full_ns: 0,
             listed: false,
             dirty: false,
             waiting: VecDeque::new(),
@@ -273,6 +277,21 @@ impl<W: Wire> Connection<W> {
         self.state == State::Open
             && self.wire.in_flight() < pipeline
             && self.output.len() - self.sent < UNSENT_BYTES_MAX
+    }
+
+    /// A start of its schedule finds no room.
+    pub fn hold(&mut self, start_ns: u64, now_ns: u64) {
+        if start_ns >= self.excused_until_ns {
+            self.found_full_ns = now_ns;
+        }
+    }
+
+    /// For how long the generator has held up a start of its schedule that is taken now.
+    #[inline]
+    pub fn lateness_ns(&self, start_ns: u64, now_ns: u64) -> u64 {
+        let noticed_ns =
+            if start_ns >= self.excused_until_ns { now_ns } else { self.found_full_ns };
+        noticed_ns.saturating_sub(start_ns)
     }
 
     /// Whether there is something to send.

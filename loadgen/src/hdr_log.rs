@@ -1,7 +1,9 @@
 //! The run as an HdrHistogram interval log, for the plotters and processors that exist for it.
 //!
-//! One line per second and kind of request, tagged `read` and `write`, in the compressed V2
-//! encoding; values are nanoseconds. Warm-up seconds are left out.
+//! Each second has a line for all requests and one for each kind, tagged `read` and `write`. The
+//! first has no tag, since HdrHistogram's own processor skips those that have one unless it is
+//! asked for them. They are in the compressed V2 encoding; values are nanoseconds. Warm-up seconds
+//! are left out.
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -10,7 +12,7 @@ use hdrhistogram::serialization::V2DeflateSerializer;
 use hdrhistogram::serialization::interval_log::{IntervalLogWriter, IntervalLogWriterBuilder, Tag};
 
 use crate::record::Phase;
-use crate::second::Second;
+use crate::second::{Second, add};
 
 /// Writes an interval log.
 pub struct HdrLog<'a, W: Write> {
@@ -62,10 +64,13 @@ impl<'a, W: Write> HdrLog<'a, W> {
         let Some(Begun { writer, start_ns }) = &mut self.begun else { return Ok(()) };
         let start = Duration::from_nanos(second.start_ns.saturating_sub(*start_ns));
         let length = Duration::from_nanos(second.length_ns);
-        for (name, histogram) in [("read", &second.reads), ("write", &second.writes)] {
+        let mut all = second.reads.clone();
+        add(&mut all, &second.writes);
+        let kinds = [(Tag::new("read"), &second.reads), (Tag::new("write"), &second.writes)];
+        for (tag, histogram) in [(None, &all)].into_iter().chain(kinds) {
             if !histogram.is_empty() {
                 writer
-                    .write_histogram(histogram, start, length, Tag::new(name))
+                    .write_histogram(histogram, start, length, tag)
                     .map_err(|error| io::Error::other(format!("{error:?}")))?;
             }
         }
@@ -92,10 +97,11 @@ mod tests {
             let mut interval = Interval::new(phase, start_s * 1_000_000_000);
             interval.end_ns = interval.start_ns + 1_000_000_000;
             interval.reads.saturating_record(5_000_000);
+            interval.writes.saturating_record_n(5_000_000, 2);
             let second = Second::merge(&[&interval], zero).expect("a second");
             log.add(&second).expect("an entry");
         }
-        let (mut heads, mut starts) = (Vec::new(), Vec::new());
+        let (mut heads, mut starts, mut lines) = (Vec::new(), Vec::new(), Vec::new());
         for entry in IntervalLogIterator::new(&out) {
             let interval = match entry.expect("an entry") {
                 LogEntry::StartTime(at) | LogEntry::BaseTime(at) => {
@@ -104,7 +110,6 @@ mod tests {
                 }
                 LogEntry::Interval(interval) => interval,
             };
-            assert_eq!(interval.tag().map(|tag| tag.as_str()), Some("read"));
             starts.push(interval.start_timestamp().as_secs());
             let encoded = interval.encoded_histogram();
             assert!(encoded.starts_with("HISTFAAA"), "{encoded}");
@@ -112,9 +117,11 @@ mod tests {
             let read: hdrhistogram::Histogram<u64> =
                 Deserializer::new().deserialize(&mut &bytes[..]).expect("a histogram");
             assert!(read.max().abs_diff(5_000_000) < 5000);
+            lines.push((interval.tag().map(|tag| tag.as_str()), read.len()));
         }
         // What was measured began seven seconds after the clock of the run.
-        assert_eq!((heads, starts), (vec![1_000_007; 2], vec![0, 1]));
+        assert_eq!((heads, starts), (vec![1_000_007; 2], vec![0, 0, 0, 1, 1, 1]));
+        assert_eq!(lines, [(None, 3), (Some("read"), 1), (Some("write"), 2)].repeat(2));
     }
 
     fn base64(text: &str) -> Vec<u8> {

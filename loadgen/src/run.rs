@@ -4,7 +4,7 @@
 //! expected to, starts the workers, lets them start together once all are connected and all keys
 //! are loaded, adds up their intervals and shows each second as it is complete.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -13,6 +13,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 
 use client::{Address, Client, ClusterMap, Protocol, Routing, fetch_map};
+use proto::slot::SLOTS;
 
 use crate::etcd::{self, Streams};
 use crate::events::{Event, happen};
@@ -57,6 +58,9 @@ pub enum Error {
     /// The keys could not be loaded.
     #[error("loading the keys failed: {0}")]
     Prefill(String),
+    /// It was stopped before it had anything to report.
+    #[error("interrupted while the keys were loaded")]
+    Interrupted,
     /// The operating system refused something.
     #[error("the operating system refused: {0}")]
     System(io::Error),
@@ -146,10 +150,11 @@ fn probe(options: &Options) -> Result<Option<ClusterMap>, Error> {
         let (mut turn, deadline) = (options.addresses.len() - 1, Instant::now() + PROBE_MAX);
         let map =
             fetch_map(&options.addresses, &mut turn, &options.access, options.read_from, deadline);
-        return map.map(Some).map_err(|error| match error {
+        let map = map.map_err(|error| match error {
             client::Error::Connect { address, source } => Error::Connect { address, source },
             other => Error::Protocol(format!("no cluster map: {other}")),
-        });
+        })?;
+        return check_leaders(&map).map(|()| Some(map));
     }
     let Some(protocol) = options.mode.protocol() else {
         options.addresses.iter().try_for_each(|address| etcd::probe(options, address))?;
@@ -186,6 +191,18 @@ fn probe(options: &Options) -> Result<Option<ClusterMap>, Error> {
         }
     }
     Ok(None)
+}
+
+/// Servers in containers often name each other by hosts that only they know. Requests for them
+/// would time out, and nothing would say why.
+fn check_leaders(map: &ClusterMap) -> Result<(), Error> {
+    let leaders: BTreeSet<_> = (0..SLOTS).filter_map(|slot| map.leader(slot)).collect();
+    for address in leaders.into_iter().filter_map(|leader| map.servers().get(usize::from(leader))) {
+        address.resolve().map_err(|error| {
+            Error::Protocol(format!("the cluster map names {address}, not known here: {error}"))
+        })?;
+    }
+    Ok(())
 }
 
 /// The share of thread `index`: all shares together are the whole.

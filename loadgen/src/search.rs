@@ -318,6 +318,7 @@ pub fn search(
         options.earlier_requests += requests_max(&next, rate);
         let report = match run(next, &mut |_| {}) {
             Ok(report) => report,
+            Err(Error::Interrupted) => break,
             Err(first) if trials.is_empty() => return Err(first),
             // The trial before may have been more than the server could stand.
             Err(later) => {

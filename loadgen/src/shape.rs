@@ -1,7 +1,7 @@
 //! How the rate of an open loop goes over time: constant, in steps, or with a spike.
 //!
 //! A shape is a few stages of constant rate. Their times count from the start of the measured
-//! part; the warm-up runs at the rate of the first stage, and the last stage goes on for as long
+//! part; the warm-up runs at the rate that is named first, and the last stage goes on for as long
 //! as the run does. [`Profile`] is a shape laid onto the clock of a run: which request of all is
 //! due when, and how many are due before a time. Both are arithmetic on at most [`STAGES_MAX`]
 //! pieces; nothing is stored per request.
@@ -185,13 +185,20 @@ impl Piece {
 #[derive(Clone, Debug)]
 pub(crate) struct Profile {
     pieces: Vec<Piece>,
+    /// Whether the first of them is the warm-up alone, and no stage.
+    has_own_warmup: bool,
 }
 
 impl Profile {
     /// Lays the shape's stages onto a clock on which requests start at `start_ns` and are
     /// measured from `measure_ns` on.
     pub fn new(shape: &Shape, start_ns: u64, measure_ns: u64) -> Profile {
-        let stages = shape.stages();
+        let mut stages = shape.stages();
+        let mut has_own_warmup = false;
+        if let Shape::Spike { base, from: Duration::ZERO, .. } = *shape {
+            stages.insert(0, Stage { from: Duration::ZERO, rate: base });
+            has_own_warmup = true;
+        }
         let mut pieces: Vec<Piece> = Vec::with_capacity(stages.len());
         for stage in &stages {
             let begins_ns = measure_ns.saturating_add(stage.from.as_nanos() as u64) as f64;
@@ -208,7 +215,7 @@ impl Profile {
             };
             pieces.push(piece);
         }
-        Profile { pieces }
+        Profile { pieces, has_own_warmup }
     }
 
     /// The piece with this number, the last one if there are fewer.
@@ -230,13 +237,17 @@ impl Profile {
 
     /// The number of the stage that a time lies in.
     pub fn stage_at(&self, at_ns: u64) -> usize {
+        self.piece_at(at_ns).saturating_sub(self.has_own_warmup.into())
+    }
+
+    fn piece_at(&self, at_ns: u64) -> usize {
         let begun = self.pieces.iter().filter(|piece| piece.start_ns as u64 <= at_ns).count();
         begun.saturating_sub(1)
     }
 
     /// How many requests are due before a time.
     pub fn due_before(&self, at_ns: u64) -> f64 {
-        let piece = self.piece(self.stage_at(at_ns));
+        let piece = self.piece(self.piece_at(at_ns));
         let position = piece.first + (at_ns as f64 - piece.start_ns) / piece.interval_ns;
         position.clamp(0.0, piece.end)
     }
@@ -279,10 +290,18 @@ mod tests {
     }
 
     #[test]
-    fn a_spike_at_the_beginning_has_two_stages() {
+    fn a_spike_at_the_beginning_has_two_stages_and_spares_the_warm_up() {
         let shape: Shape = "spike:10,50@0s-3s".parse().expect("a shape");
         let rates: Vec<f64> = shape.stages().iter().map(|stage| stage.rate).collect();
         assert_eq!(rates, [50.0, 10.0]);
+        let second = 1_000_000_000;
+        for warmup_s in [0, 2] {
+            let profile = Profile::new(&shape, 0, warmup_s * second);
+            for (at_s, due, stage) in [(0, 0.0, 0), (1, 50.0, 0), (3, 150.0, 1), (4, 160.0, 1)] {
+                let (at_ns, due) = ((warmup_s + at_s) * second, due + 10.0 * warmup_s as f64);
+                assert_eq!((profile.due_before(at_ns), profile.stage_at(at_ns)), (due, stage));
+            }
+        }
     }
 
     #[test]

@@ -6,11 +6,13 @@
 //! nobody served, to its next success, if that took at least [`UNAVAILABLE_NS_MIN`] and no request
 //! for it succeeded in between. So a window needs somebody who waited: a shard that nobody asked
 //! for is not down. Nobody asks behind the load, so a window that no success ends ends with it.
+//! Nor does a thread that stands still see anything: a gap that is mostly its own pause is none.
 //!
 //! Each thread keeps its own gaps between successes; a shard was unavailable where the gaps of all
 //! threads overlap that had not ended yet. What is kept per shard is bounded.
 
 use std::cmp::Reverse;
+use std::ops::Range;
 
 use client::ClusterMap;
 use hdrhistogram::Histogram;
@@ -24,6 +26,10 @@ pub const UNAVAILABLE_NS_MIN: u64 = 100_000_000;
 const SHARDS_MAX: usize = 1024;
 /// Gaps that a thread keeps of each shard.
 const GAPS_MAX: usize = 256;
+/// Shortest pause of a thread that is noted.
+const PAUSE_NS_MIN: u64 = UNAVAILABLE_NS_MIN / 4;
+/// Pauses that a thread keeps. Later ones are not told from those of servers.
+const PAUSES_MAX: usize = 4096;
 /// Rows over time, of all shards together, that a thread keeps.
 const ROWS_MAX: usize = 1 << 22;
 
@@ -76,6 +82,16 @@ impl Gap {
     fn is_unavailability(&self) -> bool {
         self.again_ns.saturating_sub(self.since_ns) >= UNAVAILABLE_NS_MIN
     }
+
+    /// Whether the pauses of its thread are most of it, and leave too little for a window.
+    fn is_made_by(&self, pauses: &[Range<u64>]) -> bool {
+        let within = |pause: &Range<u64>| {
+            pause.end.min(self.again_ns).saturating_sub(pause.start.max(self.since_ns))
+        };
+        let paused_ns: u64 = pauses.iter().map(within).sum();
+        let rest_ns = self.again_ns.saturating_sub(self.since_ns).saturating_sub(paused_ns);
+        rest_ns < paused_ns.min(UNAVAILABLE_NS_MIN)
+    }
 }
 
 /// A shard as one thread sees it.
@@ -102,6 +118,8 @@ pub(crate) struct Shards {
     measure_ns: u64,
     /// When the latest request was due that has failed.
     last_failed_ns: u64,
+    /// When the thread stood still, in nanoseconds.
+    pauses: Vec<Range<u64>>,
     /// When the thread ended,
     ended_ns: u64,
     /// and when its load did.
@@ -127,6 +145,7 @@ impl Shards {
             shards,
             measure_ns,
             last_failed_ns: 0,
+            pauses: Vec::new(),
             ended_ns: u64::MAX,
             load_end_ns: 0,
         }
@@ -186,6 +205,13 @@ impl Shards {
         shard.owed_since_ns = Some(shard.owed_since_ns.unwrap_or(since_ns).min(since_ns));
     }
 
+    /// The thread meant to look around at `due_ns`, and does so now.
+    pub fn look_around(&mut self, due_ns: u64, now_ns: u64) {
+        if now_ns.saturating_sub(due_ns) >= PAUSE_NS_MIN && self.pauses.len() < PAUSES_MAX {
+            self.pauses.push(due_ns..now_ns);
+        }
+    }
+
     /// A row over time is over.
     pub fn end_row(&mut self) {
         let rows_max = ROWS_MAX / self.shards.len().max(1);
@@ -206,6 +232,11 @@ impl Shards {
     pub fn end(&mut self, load_end_ns: u64, now_ns: u64) {
         (self.load_end_ns, self.ended_ns) = (load_end_ns, now_ns);
         for shard in &mut self.shards {
+            for gap in shard.gaps.iter_mut().filter(|gap| gap.is_unavailability()) {
+                if gap.is_made_by(&self.pauses) {
+                    gap.since_ns = u64::MAX;
+                }
+            }
             // Without a gap this thread would be taken to have been served to the end.
             let served_ns = shard.last_done_ns;
             let since_ns = shard.owed_since_ns.unwrap_or(u64::MAX);
@@ -386,6 +417,21 @@ mod tests {
             // Replies that come at once or one after the other.
             answers.extend(waited.iter().zip(0..).map(|((due, at), late)| (*due, at + late / 10)));
             assert_eq!(windows(&[served(&answers)]), [(30, 500, true)], "reversed {reversed}");
+        }
+    }
+
+    #[test]
+    fn a_pause_of_the_generator_is_no_window_and_hides_none() {
+        for (again_ms, pause_ms, is_down) in [
+            (300, 20..290, false),
+            (300, 20..150, true),
+            (130, 20..60, true),
+            (300, 400..900, true),
+        ] {
+            let mut shards = served(&[(0, 1), (10, again_ms)]);
+            shards.look_around(pause_ms.start * MS, pause_ms.end * MS);
+            shards.end(1_000 * MS, 1_000 * MS);
+            assert_eq!(windows(&[shards]).len(), usize::from(is_down), "{pause_ms:?}");
         }
     }
 

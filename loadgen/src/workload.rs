@@ -189,9 +189,10 @@ impl Workload {
             read,
             write,
             write_expiring,
-            replayed: options.trace.as_ref().map(|trace| {
-                Box::new(Replayed::new(Arc::clone(trace), protocol, options.read_from))
-            }),
+            replayed: options
+                .trace
+                .as_ref()
+                .map(|trace| Box::new(Replayed::new(Arc::clone(trace), protocol, options))),
         }
     }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use client::ReadFrom;
 use loadgen::{Action, Arrivals, Mode, Options, Pacing, Plan, Second, Shape, run};
 use servers::{Act, Cluster, Server, Store, measure, options};
 
@@ -124,7 +125,9 @@ fn the_window_of_a_leader_that_falls_silent_ends_when_another_leads() {
     })
     .expect("a report");
     let windows = &report.shards[1].unavailable;
-    assert!(windows.first().is_some_and(|window| window.recovered), "{windows:?}");
+    // It is so short that a busy machine may hide it behind a pause of the generator.
+    let has_paused = report.generator.lateness_ns_max > 20_000_000;
+    assert!(windows.first().map_or(has_paused, |window| window.recovered), "{windows:?}");
     let unanswered = format!("{} requests got no reply", report.failed());
     assert!(report.warnings.iter().any(|text| text.starts_with(&unanswered)), "{report:?}");
 }
@@ -153,6 +156,38 @@ fn requests_for_a_shard_that_stays_down_time_out() {
     let report = run(options, &mut |_| cluster.servers[1].kill()).expect("a report");
     let errors = &report.errors;
     assert!(errors.not_done - errors.unsent > errors.unsent, "{errors:?}");
+}
+
+/// Maps go on naming a replica that is dead.
+#[test]
+fn reads_go_to_the_replicas_that_live() {
+    let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
+    let name = |listener: &TcpListener| {
+        let port = listener.local_addr().expect("an address").port();
+        format!("*2\r\n$9\r\n127.0.0.1\r\n:{port}\r\n")
+    };
+    let map = format!("*1\r\n*4\r\n:0\r\n:16383\r\n{}", listeners.each_ref().map(name).concat());
+    let script = Arc::new(move |arguments: &[Vec<u8>]| match &arguments[0][..] {
+        b"CLUSTER" => Act::Say(map.clone().into_bytes()),
+        b"READONLY" => Act::Say(b"+OK\r\n".to_vec()),
+        _ => Act::Say(b"$-1\r\n".to_vec()),
+    });
+    let [leader, replica] = listeners.map(|listener| Server::on(listener, script.clone()));
+    let options = Options {
+        read_from: ReadFrom::Replica,
+        read_share: 1.0,
+        pacing: Pacing::Open { shape: Shape::Constant(1_000.0), arrivals: Arrivals::Constant },
+        requests: None,
+        duration: Some(Duration::from_secs(2)),
+        interval: Duration::from_millis(100),
+        ..options(&leader, Mode::RespCluster)
+    };
+    let report = run(options, &mut |_| replica.kill()).expect("a report");
+    assert!(report.errors.connections_lost > 0, "{:?}", report.errors);
+    // Half of them would wait for the next map, 50 ms on average. A slow machine is the generator's
+    // own lateness as well.
+    let slow = report.read_histogram.count_between(25_000_000, u64::MAX >> 1);
+    assert!(slow < 300 + report.generator.late_sends, "{slow} reads have waited");
 }
 
 /// A server of all slots that leaves the request with this number, and all later ones, unanswered.

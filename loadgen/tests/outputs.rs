@@ -5,8 +5,10 @@ mod servers;
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
+use std::time::{Duration, Instant};
 
-use servers::{Act, Server, Store};
+use loadgen::Report;
+use servers::{Act, Cluster, Server, Store};
 
 /// A folder that is gone with this value.
 struct Folder(PathBuf);
@@ -180,4 +182,46 @@ fn a_reader_that_goes_away_is_no_failure_and_a_full_disk_is_one_without_a_panic(
     let (code, told) = run(full.into());
     assert_eq!(code, Some(1));
     assert!(told.contains("the standard output cannot be written"), "{told}");
+}
+
+/// The report of a run at 1,000 requests per second, which is stopped for 400 ms or more.
+fn paused_run(folder: &Folder, server: &Server, seen: impl Fn() -> u64, flags: &[&str]) -> Report {
+    let (address, json) = (server.address.to_string(), folder.file("run.json"));
+    let (before, deadline) = (seen(), Instant::now() + Duration::from_secs(30));
+    let mut child = Command::new(env!("CARGO_BIN_EXE_coracle-loadgen"))
+        .args(["--addr", &address, "--json", &json, "--rate", "1k", "--duration", "3s"])
+        .args(["--connections", "2", "--pipeline", "4", "--quiet"])
+        .args(flags)
+        .stdout(Stdio::null())
+        .spawn()
+        .expect("the program runs");
+    while seen() < before + 20 {
+        assert!(Instant::now() < deadline, "no load");
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    let pause = format!("kill -STOP {0}; sleep 0.4; kill -CONT {0}", child.id());
+    assert!(Command::new("sh").args(["-c", &pause]).status().expect("a shell").success());
+    assert!(child.wait().expect("an end").success());
+    Report::from_json(&fs::read_to_string(json).expect("a file")).expect("a report")
+}
+
+#[test]
+fn a_generator_that_has_stood_still_takes_the_blame() {
+    let (folder, trace) = (Folder::new("pauses"), "0,key,1,get,0\n".repeat(3_000));
+    fs::write(folder.file("trace.csv"), trace).expect("a file");
+    let cluster = Cluster::new(16_384, None);
+    for flags in [
+        &["--protocol", "resp"][..],
+        &["--protocol", "resp-cluster", "--shards"],
+        &["--trace", &folder.file("trace.csv")],
+    ] {
+        // Requests that wait for room when the pause begins are the server's, and so is the rest.
+        // A busy machine may have some at any time.
+        let is_blamed = (0..5).any(|_| {
+            let report = paused_run(&folder, &cluster.servers[0], || cluster.seen()[0], flags);
+            let is_down = report.shards.iter().any(|shard| !shard.unavailable.is_empty());
+            report.generator.late_sends > 350 && report.generator.is_bottleneck && !is_down
+        });
+        assert!(is_blamed, "{flags:?}");
+    }
 }

@@ -400,6 +400,27 @@ fn a_run_that_is_stopped_reports_what_it_has() {
 }
 
 #[test]
+fn a_run_that_is_stopped_while_it_loads_has_no_report() {
+    let stop = Arc::new(AtomicBool::new(false));
+    let (store, interrupt) = (Store::default(), Arc::clone(&stop));
+    let server = Server::new(move |arguments| {
+        interrupt.fetch_or(is(arguments, "SET"), Ordering::Relaxed);
+        Act::Say(store.reply(arguments))
+    });
+    let options = Options { prefill: true, stop: Some(stop), ..options(&server, Mode::Resp) };
+    assert!(matches!(run(options, &mut |_| {}), Err(Error::Interrupted)));
+}
+
+#[test]
+fn a_leader_whose_host_is_unknown_is_named() {
+    // No resolver is asked about a name with an empty label.
+    let map = b"*1\r\n*3\r\n:0\r\n:16383\r\n*2\r\n$11\r\nno..invalid\r\n:1\r\n";
+    let server = Server::new(|_| Act::Say(map.to_vec()));
+    let error = run(options(&server, Mode::RespCluster), &mut |_| {}).expect_err("no run");
+    assert!(error.to_string().contains("no..invalid:1"), "{error}");
+}
+
+#[test]
 fn what_cannot_be_run_is_refused_before_it_starts() {
     // A port that was given back could be the next test's; on this one nobody listens.
     let closed = Address::from(SocketAddr::from(([127, 97, 53, 2], 1)));

@@ -72,6 +72,16 @@ fn replaying(server: &Server, mode: Mode, lines: &[Line]) -> Options {
     Options { requests: None, trace: trace(lines), verify: true, ..options(server, mode) }
 }
 
+#[test]
+fn values_are_verified_that_are_longer_than_any_of_the_trace() {
+    let store = Store::default();
+    let server = Server::new(move |arguments| Act::Say(store.reply(arguments)));
+    let line = |operation, size| Line { time_s: 0.0, key: "k".into(), size, operation, ttl_s: 0 };
+    measure(replaying(&server, Mode::Resp, &[line("set", 5_000)]));
+    let report = measure(replaying(&server, Mode::Resp, &[line("get", 0)]));
+    assert_eq!((report.errors.protocol, report.hit_ratio), (0, Some(1.0)));
+}
+
 /// Ways to pace a replay, with requests in flight per connection.
 fn pacings() -> [(Pacing, Option<u32>); 5] {
     let open = |arrivals| Pacing::Open { shape: Shape::Constant(20_000.0), arrivals };

@@ -42,6 +42,8 @@ impl<W: Wire> Worker<W> {
 
     fn issue_due_to_cluster(&mut self, now_ns: u64) {
         let mut parked = self.parked();
+        // A generator that has stood still fills its connections by itself.
+        let had_room = parked == 0;
         while let Some((start_ns, _)) = self.schedules.as_ref().and_then(Schedules::next) {
             if start_ns > now_ns || start_ns >= self.times.end_ns {
                 break;
@@ -55,10 +57,10 @@ impl<W: Wire> Worker<W> {
             }
             let Some((mut flight, _)) = self.next_operation(start_ns) else { break };
             flight.own_ns = self.lateness_ns(start_ns, now_ns);
-            if self.route(flight, now_ns) {
+            let is_sent = self.route(flight, now_ns);
+            parked += usize::from(!is_sent);
+            if is_sent || had_room {
                 self.sink.record.sent_late(flight.own_ns);
-            } else {
-                parked += 1;
             }
         }
     }
@@ -76,7 +78,10 @@ impl<W: Wire> Worker<W> {
         let is_read = matches!(flight.purpose, Purpose::Operation(kind) if kind.is_read());
         // A pipeline goes to one replica, as a client sends it.
         let in_a_row = if flight.is_ahead { self.pipeline } else { 1 };
-        let server = if is_read { routes.reader(slot, in_a_row) } else { routes.owner(slot) };
+        let server = match is_read {
+            true => routes.reader(slot, in_a_row, &self.endpoints),
+            false => routes.owner(slot),
+        };
         match server {
             Some(endpoint) => self.give(flight, endpoint, now_ns),
             None => {

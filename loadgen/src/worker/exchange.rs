@@ -82,7 +82,7 @@ impl<W: Wire> Worker<W> {
         let (index, now_ns) = (ready.number, self.clock.now_ns());
         match self.connections[index].state {
             State::Closed { .. } => return,
-            State::Connecting { .. } => match self.connections[index].finish_opening(now_ns) {
+            State::Connecting { .. } => match self.finish_opening(index, now_ns) {
                 Ok(true) => {}
                 Ok(false) => return,
                 Err(_) => return self.not_opened(index, now_ns),

@@ -142,16 +142,15 @@ impl<W: Wire> Worker<W> {
             }
             let Some(schedules) = &mut self.schedules else { break };
             if !self.connections[index].has_room(self.pipeline) {
+                self.connections[index].hold(start_ns, now_ns);
                 schedules.hold();
                 continue;
             }
             schedules.take();
             let Some((mut flight, kind)) = self.next_operation(start_ns) else { break };
             let connection = &mut self.connections[index];
-            if start_ns >= connection.excused_until_ns {
-                flight.own_ns = now_ns - start_ns;
-                self.sink.record.sent_late(flight.own_ns);
-            }
+            flight.own_ns = connection.lateness_ns(start_ns, now_ns);
+            self.sink.record.sent_late(flight.own_ns);
             connection.push(flight, kind, &self.sink.workload, now_ns);
             self.mark_dirty(index);
         }

@@ -17,6 +17,7 @@ mod replay;
 mod routes;
 mod sink;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender};
@@ -26,7 +27,7 @@ use client::ClusterMap;
 use sockets::encryption::Encryption;
 
 use crate::arrivals::Schedules;
-use crate::connection::{Broken, Connection, State};
+use crate::connection::{Broken, Connection, Flight, State};
 use crate::cpu::CpuTime;
 use crate::options::{Mode, Options, Pacing};
 use crate::random::Random;
@@ -343,7 +344,7 @@ impl<W: Wire> Worker<W> {
                     continue;
                 }
                 let now_ns = self.clock.now_ns();
-                let outcome = match self.connections[index].finish_opening(now_ns) {
+                let outcome = match self.finish_opening(index, now_ns) {
                     Ok(false) if now_ns < give_up_ns => {
                         waiting = true;
                         continue;
@@ -363,7 +364,7 @@ impl<W: Wire> Worker<W> {
                         return Err(failure);
                     }
                     latest = Some(failure);
-                    self.connections[index].close(0);
+                    self.close(index, 0);
                 }
             }
             if !waiting {
@@ -401,7 +402,10 @@ impl<W: Wire> Worker<W> {
         self.pipeline = self.pipeline.max(PREFILL_PIPELINE_MIN);
         self.times = Times { start_ns: 0, measure_ns: u64::MAX, end_ns: u64::MAX };
         self.drive()?;
-        if !self.is_stopped() && (self.sink.outstanding > 0 || self.has_operations(0)) {
+        if self.is_stopped() {
+            return Err(Error::Interrupted);
+        }
+        if self.sink.outstanding > 0 || self.has_operations(0) {
             let reason = self.sink.latest_refusal.take();
             return Err(Error::Prefill(reason.unwrap_or_else(|| "no replies".into())));
         }
@@ -452,7 +456,7 @@ impl<W: Wire> Worker<W> {
     /// Starts operations until there are no more, and settles them all.
     fn drive(&mut self) -> Result<(), Error> {
         self.progress_ns = self.clock.now_ns();
-        self.next_check_ns = 0;
+        self.next_check_ns = self.progress_ns;
         for index in 0..self.connections.len() {
             self.has_room(index, self.progress_ns);
         }
@@ -500,10 +504,27 @@ impl<W: Wire> Worker<W> {
         connection.open(*socket, encryption, &self.readiness, index, give_up_at_ns)
     }
 
+    /// Looks whether a connection is made. True as soon as it is.
+    fn finish_opening(&mut self, index: usize, now_ns: u64) -> std::io::Result<bool> {
+        let connection = &mut self.connections[index];
+        let outcome = connection.finish_opening(now_ns);
+        let is_open = connection.state == State::Open;
+        self.endpoints[connection.endpoint].open_connections += usize::from(is_open);
+        outcome
+    }
+
+    /// Closes a connection, and returns its requests that have no answer.
+    fn close(&mut self, index: usize, retry_at_ns: u64) -> VecDeque<Flight> {
+        let connection = &mut self.connections[index];
+        let was_open = connection.state == State::Open;
+        self.endpoints[connection.endpoint].open_connections -= usize::from(was_open);
+        connection.close(retry_at_ns)
+    }
+
     fn not_opened(&mut self, index: usize, now_ns: u64) {
         self.sink.record.counts().connects_failed += 1;
         let retry_at_ns = now_ns + self.reconnect_ns(index);
-        self.connections[index].close(retry_at_ns);
+        self.close(index, retry_at_ns);
         self.want_map();
     }
 
@@ -517,7 +538,7 @@ impl<W: Wire> Worker<W> {
         self.sink.record.counts().connections_lost += 1;
         self.delist(index);
         let retry_at_ns = now_ns + self.reconnect_ns(index);
-        let mut flights = self.connections[index].close(retry_at_ns);
+        let mut flights = self.close(index, retry_at_ns);
         // From now on they wait for another connection to be made.
         self.connections[index].waiting_since_ns = now_ns;
         if matches!(broken, Broken::Malformed)
@@ -535,6 +556,9 @@ impl<W: Wire> Worker<W> {
 
     /// What is not worth a look every turn.
     fn check(&mut self, now_ns: u64) {
+        if let Some(shards) = &mut self.sink.shards {
+            shards.look_around(self.next_check_ns, now_ns);
+        }
         if self.is_stopped() && self.times.end_ns > now_ns {
             self.times.end_ns = now_ns;
             if self.next_rotation_ns != u64::MAX {
@@ -671,7 +695,7 @@ impl<W: Wire> Worker<W> {
 
     fn settle_rest(&mut self) {
         for index in 0..self.connections.len() {
-            for flight in self.connections[index].close(u64::MAX) {
+            for flight in self.close(index, u64::MAX) {
                 self.sink.lost(flight);
             }
         }

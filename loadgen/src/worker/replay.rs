@@ -68,6 +68,8 @@ impl<W: Wire> Worker<W> {
             self.take_map(now_ns);
         }
         let budget = (self.share.connections.len() * self.pipeline) as u64;
+        // A generator that has stood still fills its connections by itself.
+        let had_room = self.waits() == 0;
         loop {
             let Operations::Replayed(replay) = &self.operations else { return };
             let Some(due_ns) = replay.next_ns() else { return };
@@ -88,7 +90,7 @@ impl<W: Wire> Worker<W> {
                 let index = self.place_among(&flight, self.connections.len());
                 self.bind(flight, index, now_ns)
             };
-            if sent {
+            if sent || had_room {
                 self.sink.record.sent_late(flight.own_ns);
             }
         }

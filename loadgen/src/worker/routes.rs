@@ -29,6 +29,8 @@ pub(super) struct Endpoint {
     pub socket: SocketAddr,
     /// All connections to it, by their index.
     pub connections: Vec<usize>,
+    /// How many of them are open.
+    pub open_connections: usize,
     /// Those that can take a request.
     pub available: VecDeque<usize>,
     /// Requests that wait for a connection.
@@ -47,6 +49,7 @@ impl Endpoint {
             address,
             socket,
             connections: Vec::new(),
+            open_connections: 0,
             available: VecDeque::new(),
             parked: VecDeque::new(),
             parked_since_ns: 0,
@@ -170,9 +173,10 @@ impl Routes {
     }
 
     /// The server for the next read of the slot, as an index of an endpoint: all who may answer
-    /// take turns, with so many reads `in_a_row`.
+    /// take turns, with so many reads `in_a_row`. A map goes on naming a replica that is dead, so
+    /// those without an open connection are left out while there are others.
     #[inline]
-    pub fn reader(&mut self, slot: u16, in_a_row: usize) -> Option<usize> {
+    pub fn reader(&mut self, slot: u16, in_a_row: usize, endpoints: &[Endpoint]) -> Option<usize> {
         let Some(&run) = self.readers_of_slot.get(usize::from(slot)) else {
             return self.owner(slot);
         };
@@ -181,9 +185,17 @@ impl Routes {
         if self.reads_in_turn >= in_a_row {
             (self.reader_turn, self.reads_in_turn) = (self.reader_turn.wrapping_add(1), 0);
         }
-        let place = self.reader_turn.checked_rem(readers.len());
-        let reader = place.and_then(|place| readers.get(place));
-        reader.map(|reader| usize::from(*reader)).or_else(|| self.owner(slot))
+        let Some(place) = self.reader_turn.checked_rem(readers.len()) else {
+            return self.owner(slot);
+        };
+        let is_connected = |reader: &usize| endpoints[*reader].open_connections > 0;
+        let in_turn = usize::from(readers[place]);
+        if is_connected(&in_turn) {
+            return Some(in_turn);
+        }
+        let mut others = readers.iter().copied().map(usize::from).filter(is_connected);
+        let place = (self.reader_turn / readers.len()).checked_rem(others.clone().count());
+        place.and_then(|place| others.nth(place)).or(Some(in_turn))
     }
 
     /// Notes that a slot has another owner (MOVED).
@@ -269,8 +281,8 @@ mod tests {
         ] {
             let mut endpoints = Vec::new();
             let mut routes = Routes::new(&map, read_from, &mut endpoints);
-            assert_eq!([(); 4].map(|()| routes.reader(7, 1)), expected.map(Some));
-            assert_eq!((routes.owner(7), routes.reader(200, 1)), (Some(0), None));
+            assert_eq!([(); 4].map(|()| routes.reader(7, 1, &endpoints)), expected.map(Some));
+            assert_eq!((routes.owner(7), routes.reader(200, 1, &endpoints)), (Some(0), None));
         }
     }
 
@@ -298,7 +310,27 @@ mod tests {
         let mut routes = Routes::new(&first, ReadFrom::Replica, &mut endpoints);
         routes.apply(&second, &mut endpoints);
         for (slot, expected) in [(0, [0, 0]), (99, [0, 0]), (100, [1, 0]), (16_383, [1, 0])] {
-            assert_eq!([(); 2].map(|()| routes.reader(slot, 1)), expected.map(Some), "slot {slot}");
+            assert_eq!(
+                [(); 2].map(|()| routes.reader(slot, 1, &endpoints)),
+                expected.map(Some),
+                "slot {slot}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_reads_of_a_replica_without_a_connection_are_shared_by_the_others() {
+        let map = map(b"*1\r\n*5\r\n:0\r\n:16383\r\n*2\r\n$9\r\n127.0.0.1\r\n:1\r\n\
+            *2\r\n$9\r\n127.0.0.2\r\n:1\r\n*2\r\n$9\r\n127.0.0.3\r\n:1\r\n");
+        let mut endpoints = Vec::new();
+        let mut routes = Routes::new(&map, ReadFrom::Replica, &mut endpoints);
+        for (open, expected) in
+            [([1, 0, 1], [6, 0, 6]), ([0, 0, 1], [0, 0, 12]), ([0; 3], [4; 3]), ([1; 3], [4; 3])]
+        {
+            endpoints.iter_mut().zip(open).for_each(|(to, open)| to.open_connections = open);
+            let mut reads = [0; 3];
+            (0..12).for_each(|_| reads[routes.reader(7, 1, &endpoints).expect("a reader")] += 1);
+            assert_eq!(reads, expected, "{open:?}");
         }
     }
 }

@@ -9,8 +9,10 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use client::{Protocol, ReadFrom};
+use proto::limits::VALUE_BYTES_MAX;
 
 use super::{GET_OPCODE, HEADER_BYTES, Kind, SET_OPCODE};
+use crate::options::Options;
 use crate::trace::{Record, Trace, key_hash};
 use crate::values::{ValueSize, Values};
 
@@ -31,8 +33,10 @@ pub(super) struct Replayed {
 
 impl Replayed {
     /// For connections of one protocol.
-    pub fn new(trace: Arc<Trace>, protocol: Protocol, read_from: ReadFrom) -> Replayed {
-        let values = Values::new(ValueSize { min: 0, max: trace.sizes().max });
+    pub fn new(trace: Arc<Trace>, protocol: Protocol, options: &Options) -> Replayed {
+        // Another trace may have written longer ones than this has.
+        let max = if options.verify { VALUE_BYTES_MAX } else { trace.sizes().max };
+        let (values, read_from) = (Values::new(ValueSize { min: 0, max }), options.read_from);
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Replayed { trace, values, protocol, read_from, started_s: since.as_secs() }
     }
@@ -167,7 +171,8 @@ mod tests {
              0,c,65536,set,2592001\n0,{longest},5,delete\n"
         );
         let trace = Trace::read(lines.as_bytes(), "t", u64::MAX).expect("a trace");
-        Replayed::new(Arc::new(trace), protocol, read_from)
+        let options = Options { read_from, ..Options::new(Vec::new(), crate::Mode::Resp) };
+        Replayed::new(Arc::new(trace), protocol, &options)
     }
 
     /// What is sent must be what the client's encoder gives for the same command.
