@@ -95,6 +95,31 @@ fn hash_name(name: &[u8], secret: u64) -> u64 {
     xxh3_64_with_seed(name, secret) >> (u64::BITS - NAME_HASH_BITS)
 }
 
+/// Which of the parts has the record with this number, of `count` in all, and its number within.
+/// The search begins at the nearer end: a queue is used at both, however long it is.
+fn part_with<T>(
+    number: usize,
+    count: usize,
+    parts: &[T],
+    count_of: impl Fn(&T) -> usize,
+) -> Option<(usize, usize)> {
+    let mut parts = parts.iter().map(count_of).enumerate();
+    if number < count / 2 {
+        let mut end = 0;
+        let (place, records) = parts.find(|(_, records)| {
+            end += records;
+            number < end
+        })?;
+        return Some((place, number - (end - records)));
+    }
+    let mut start = count;
+    let (place, _) = parts.rfind(|(_, records)| {
+        start -= records;
+        start <= number
+    })?;
+    (number < count).then_some((place, number - start))
+}
+
 #[derive(Clone, Debug, Default)]
 struct Group {
     count: usize,
@@ -251,27 +276,21 @@ impl Sequence {
 
     /// Records in front of a segment.
     fn before(&self, place: Place) -> usize {
-        let groups = self.groups[..place.group].iter().map(|group| group.count);
-        let segments = &self.groups[place.group].segments[..place.slot];
-        groups.sum::<usize>() + segments.iter().map(|segment| segment.count as usize).sum::<usize>()
+        let count = |groups: &[Arc<Group>]| groups.iter().map(|group| group.count).sum::<usize>();
+        let (front, back) = self.groups.split_at(place.group);
+        let groups =
+            if front.len() <= back.len() { count(front) } else { self.count - count(back) };
+        let segments = &back[0].segments[..place.slot];
+        groups + segments.iter().map(|segment| segment.count as usize).sum::<usize>()
     }
 
     /// The segment of the record with this number, and its number within; `None` if there are not
     /// so many.
-    pub fn locate(&self, mut number: usize) -> Option<(Place, usize)> {
-        for (group_number, group) in self.groups.iter().enumerate() {
-            if number >= group.count {
-                number -= group.count;
-                continue;
-            }
-            for (slot, segment) in group.segments.iter().enumerate() {
-                if number < segment.count as usize {
-                    return Some((Place { group: group_number, slot }, number));
-                }
-                number -= segment.count as usize;
-            }
-        }
-        None
+    pub fn locate(&self, number: usize) -> Option<(Place, usize)> {
+        let (group, number) = part_with(number, self.count, &self.groups, |group| group.count)?;
+        let Group { count, segments } = &*self.groups[group];
+        let (slot, number) = part_with(number, *count, segments, |one| one.count as usize)?;
+        Some((Place { group, slot }, number))
     }
 
     /// As many of the first records as fill whole segments, of so many.
@@ -583,6 +602,11 @@ impl Sequence {
         answer: &mut Vec<u8>,
     ) -> Result<Changed, Status> {
         let mut new = Vec::with_capacity(SEGMENT_BYTES_MAX);
+        if let Some((place, hash)) = place.and_then(|place| self.bystander(place, call)) {
+            let changed = carry_out(call, None, &mut new, answer)?;
+            self.add_beside(place, hash, Packed::of(&new));
+            return Ok(changed);
+        }
         let old = place.map(|place| self.fetch(place));
         let changed = carry_out(call, old, &mut new, answer)?;
         match (changed.becomes, place) {
@@ -592,6 +616,44 @@ impl Sequence {
             (Becomes::Gone, Some(place)) => self.replace(place, &[]),
         }
         Ok(changed)
+    }
+
+    /// The segment and the hash of its only field, if that is long and a call adds others.
+    #[inline]
+    fn bystander(&self, place: Place, call: &Call<'_>) -> Option<(Place, u64)> {
+        let segment = self.get(place);
+        let is_long = segment.count == 1 && segment.packed().len() > 2 * SEGMENT_BYTES_MAX;
+        let adds = matches!(call.action, Action::Put | Action::Increment | Action::IncrementFloat);
+        if !is_long || !adds || self.kind != Kind::Hash {
+            return None;
+        }
+        let hash = self.hash(self.packed(place).records(self.kind).next()?.name);
+        let mut names = call.elements.flatten().step_by(2);
+        names.all(|name| self.hash(name) != hash).then_some((place, hash))
+    }
+
+    /// Adds fields around such a segment. It comes to the same as if all were cut together, which
+    /// would copy and hash the long one for each short one that comes and goes beside it.
+    fn add_beside(&mut self, place: Place, hash: u64, added: Packed<'_>) {
+        if added.count == 0 {
+            return;
+        }
+        let mut sides = [(0, Vec::new()), (0, Vec::new())];
+        let mut first_behind = u64::MAX;
+        for record in added.records(self.kind) {
+            let other = self.hash(record.name);
+            first_behind = if other > hash { first_behind.min(other) } else { first_behind };
+            let (count, body) = &mut sides[usize::from(other > hash)];
+            *count += 1;
+            body.extend_from_slice(&added.body[record.range()]);
+        }
+        let [front, behind] = sides.each_ref().map(|(count, body)| Packed { count: *count, body });
+        let mut long = self.get(place).clone();
+        let mut pieces = self.cut_by_name(front, long.key, SEGMENT_BYTES_MAX);
+        long.key = if pieces.is_empty() { long.key } else { hash };
+        pieces.push(long);
+        pieces.extend(self.cut_by_name(behind, first_behind, SEGMENT_BYTES_MAX));
+        self.splice(place, 0, 1, pieces);
     }
 
     /// Puts packed members that a sorted set does not have into a segment. It comes to the same as
@@ -842,7 +904,7 @@ impl Sequence {
             let size = if number + 1 == self.groups.len() {
                 GROUP_SEGMENTS_MAX
             } else {
-                GROUP_SEGMENTS_MAX / 2
+                length.div_ceil(length / (GROUP_SEGMENTS_MAX / 2))
             };
             let mut segments = segments.into_iter();
             let mut groups = Vec::new();
@@ -896,3 +958,6 @@ impl Sequence {
         assert_eq!(totals(&anew), totals(self), "a total has drifted");
     }
 }
+
+#[cfg(test)]
+mod tests;
