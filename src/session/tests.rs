@@ -1,7 +1,7 @@
 //! Sessions driven with bytes, against a small engine in memory that answers in shuffled order.
 
 mod credit;
-mod fake_engine;
+pub(crate) mod fake_engine;
 mod followed_reads;
 mod limits;
 mod long_reads;
@@ -115,6 +115,13 @@ impl Rig {
             pending: Vec::new(),
             shuffle: Shuffle::new(1),
         }
+    }
+
+    /// One whose commands run on a real store.
+    pub fn with_store() -> Self {
+        let mut rig = Rig::new(PortKind::AnyCore);
+        rig.engine.store = Some(fake_engine::store());
+        rig
     }
 
     pub fn with_seed(port: PortKind, seed: u64) -> Self {

@@ -42,7 +42,7 @@ pub enum Form {
     IsThere,
     /// The same for each element.
     AreThere,
-    /// The length of the first element, or 0.
+    /// The length of the first element, or 0; where that was left out, the second one has it.
     Length,
     /// The place of a member, or nil.
     Place,
@@ -175,7 +175,10 @@ impl Form {
                 encode::array(out, count);
                 elements.for_each(|one| encode::integer(out, i64::from(one.is_some())));
             }
-            Form::Length => encode::integer(out, first.map_or(0, <[u8]>::len) as i64),
+            Form::Length => {
+                let told = { elements }.nth(1).flatten().map(number);
+                encode::integer(out, told.unwrap_or(first.map_or(0, <[u8]>::len) as i64));
+            }
             Form::Score => score(first, version, out),
             Form::Scores => {
                 encode::array(out, count);
@@ -199,12 +202,12 @@ impl Form {
             }
             Form::Geographic(form) => form.show(elements, version, out),
             Form::FirstPlace => match first {
-                Some(element) => encode::integer(out, place(element)),
+                Some(element) => encode::integer(out, number(element)),
                 None => encode::nil(out, version),
             },
             Form::Places => {
                 encode::array(out, count);
-                elements.flatten().for_each(|element| encode::integer(out, place(element)));
+                elements.flatten().for_each(|element| encode::integer(out, number(element)));
             }
             Form::Ok
             | Form::Number
@@ -226,8 +229,8 @@ fn bulk_or_nil(element: Option<&[u8]>, version: Version, out: &mut Vec<u8>) {
     }
 }
 
-/// A place as an element has it.
-fn place(element: &[u8]) -> i64 {
+/// A place or a length as an element has it.
+fn number(element: &[u8]) -> i64 {
     element.try_into().map_or(0, i64::from_le_bytes)
 }
 

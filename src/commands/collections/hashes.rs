@@ -34,8 +34,14 @@ pub(crate) fn set_if_absent(execution: &mut Execution<'_, '_>, arguments: Argume
     execution.collection(Form::Number, arguments, call, arguments.from(2).iter());
 }
 
+/// A call that reads no more than `form` shows.
+fn read(action: Action, form: Form) -> Call<'static> {
+    let shows_values = !matches!(form, Form::IsThere | Form::Length | Form::Names);
+    Call { options: if shows_values { 0 } else { Action::WITHOUT_VALUES }, ..call(action) }
+}
+
 fn find(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>, form: Form) {
-    execution.collection(form, arguments, call(Action::Find), arguments.from(2).iter());
+    execution.collection(form, arguments, read(Action::Find, form), arguments.from(2).iter());
 }
 
 /// HGET key field
@@ -59,7 +65,7 @@ pub(crate) fn value_length(execution: &mut Execution<'_, '_>, arguments: Argumen
 }
 
 fn all(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>, form: Form) {
-    execution.collection(form, arguments, call(Action::All), std::iter::empty());
+    execution.collection(form, arguments, read(Action::All, form), std::iter::empty());
 }
 
 /// HGETALL key

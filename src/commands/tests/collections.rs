@@ -161,3 +161,23 @@ fn a_connection_begins_with_few_writes_that_search_lists_or_copy_values() {
         assert_eq!(rig.session.wants_input(), !is_costly, "{request}");
     }
 }
+
+#[test]
+fn fields_are_listed_and_measured_however_long_their_values_are() {
+    let mut rig = Rig::with_store();
+    for field in ["a", "b", "c", "d", "e", "f"] {
+        rig.request(&[b"HSET", b"h", field.as_bytes(), &[b'v'; 900_000]]);
+    }
+    rig.request(&[b"HSET", b"h", b"empty", b""]);
+    let lines = [("HSTRLEN h a", ":900000"), ("HSTRLEN h empty", ":0"), ("HSTRLEN h no", ":0")];
+    dialogue(&mut rig, &lines);
+    dialogue(&mut rig, &[("HEXISTS h a", ":1"), ("HEXISTS h empty", ":1"), ("HEXISTS h no", ":0")]);
+    let fields = rig.command("HKEYS h");
+    assert!(fields.starts_with("*7\r\n") && fields.contains("empty"), "{fields}");
+    for request in ["HSTRLEN h a\r\n", "HEXISTS h a\r\n"] {
+        rig.feed(request.as_bytes());
+        let answers = rig.engine.run(&std::mem::take(&mut rig.requests), rig.now.wall);
+        assert!(answers.iter().all(|(_, value)| value.as_ref().is_some_and(|it| it.len() < 20)));
+        answers.into_iter().for_each(|(reply, value)| rig.reply(reply, value.as_deref()));
+    }
+}

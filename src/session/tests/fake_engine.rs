@@ -6,12 +6,14 @@ use shards::collections::{self, Action, Becomes, Call, Elements, Found, Kind};
 use shards::command::{
     Command, End, ExpireCondition, Expiry, Operation, SetCondition, part_len_max, start_len_max,
 };
-use shards::ids::{Eviction, Millis, ShardId, Version};
+use shards::ids::{Eviction, Index, Millis, ShardId, Version};
 use shards::reply::{Reply, Status, Token};
 use shards::request::RequestBatch;
-use shards::store::{Answer, Outcome};
+use shards::store::{Answer, Opening, Outcome, ReadOutcome, Store, StoreSettings};
 use shards::strings::{Alteration, Question, StringAnswer};
 use shards::transaction::Answers;
+
+use super::WALL_MS;
 
 /// A seeded generator that shuffles (SplitMix64).
 pub(crate) struct Shuffle(u64);
@@ -70,6 +72,39 @@ pub(crate) struct FakeEngine {
     pub failure: Option<Status>,
     /// What commands on this key come to, instead of running.
     pub key_failure: Option<(Vec<u8>, Status)>,
+    /// What runs the commands of all shards in the map's place, which has neither streams nor long
+    /// collections.
+    pub store: Option<Store>,
+}
+
+/// An empty store, as a shard has it.
+pub(crate) fn store() -> Store {
+    let mut store = Store::new(StoreSettings {
+        bytes_max: 1 << 30,
+        value_bytes_max: 1 << 20,
+        eviction: Eviction::Lru,
+        touch_interval: Millis(0),
+    });
+    store.begin_entry(Opening { key_secret: Some(7), ..Opening::at(Millis(WALL_MS)) });
+    store
+}
+
+fn run_on(
+    store: &mut Store,
+    version: Version,
+    token: Token,
+    command: &Command<'_>,
+) -> (Reply, Option<Vec<u8>>) {
+    let outcome = match command.operation.is_read() {
+        true => match store.read(command, store.stamp()) {
+            ReadOutcome::Done(outcome) => outcome,
+            ReadOutcome::Due => unreachable!("no time passes"),
+        },
+        false => store.apply(version, command, Answer::Wanted),
+    };
+    let Outcome { status, flags, version, number, .. } = outcome;
+    let reply = Reply { flags, version, number, ..Reply::bare(token, status) };
+    (reply, outcome.value.map(<[u8]>::to_vec))
 }
 
 impl FakeEngine {
@@ -112,9 +147,11 @@ impl FakeEngine {
                 Operation::Publish { .. } => self.publication_outcomes.pop_front().flatten(),
                 _ => None,
             });
-            replies.push(match failure {
-                Some(status) => (Reply::bare(request.token, status), None),
-                None => {
+            let version = Version::new(Version::FORMED_EPOCH_MAX, Index(self.last_version), 0);
+            replies.push(match (failure, &mut self.store) {
+                (Some(status), _) => (Reply::bare(request.token, status), None),
+                (None, Some(store)) => run_on(store, version, request.token, &command),
+                (None, None) => {
                     let (token, shard) = (request.token, request.shard);
                     let in_parts = self.apply_in_parts(token, shard, &command, wall);
                     in_parts.unwrap_or_else(|| self.apply(token, shard, &command, wall))

@@ -49,6 +49,8 @@ use tallies::Tallies;
 pub(crate) const PACKED_BYTES_MAX: usize = 2 * SEGMENT_BYTES_MAX;
 /// What a collection counts for beside its segments, in bytes.
 const HEAD_BYTES: usize = 256;
+/// See [`Segmented::glanced_bytes`].
+const GLANCE_BYTES: u64 = 64;
 
 /// A collection in segments.
 #[derive(Clone, Debug)]
@@ -237,6 +239,10 @@ impl Segmented {
         match (self.kind, call.action) {
             (kind, _) if kind != call.kind => return Err(Status::Invalid),
             (_, Action::Length) => {}
+            (Kind::Hash, Action::All) if call.has(Action::WITHOUT_VALUES) => self.fields(answer)?,
+            (Kind::Hash, Action::Find) if call.has(Action::WITHOUT_VALUES) => {
+                self.measure(call, answer);
+            }
             (_, Action::All) => self.copy(0..self.len(), answer)?,
             (Kind::Hash | Kind::Set | Kind::SortedSet, Action::Find) => self.find(call, answer)?,
             (Kind::Hash | Kind::Set | Kind::SortedSet, Action::Pick) => self.pick(call, answer)?,
@@ -292,6 +298,35 @@ impl Segmented {
             }
         }
         Ok(())
+    }
+
+    /// Answers with all fields, and an empty value for each.
+    fn fields(&self, answer: &mut Vec<u8>) -> Result<(), Status> {
+        check_fits(self.glanced_bytes() <= ANSWER_BYTES_MAX as u64)?;
+        for place in self.records.places() {
+            for record in self.records.packed(place).records(self.kind) {
+                push_element(answer, record.name);
+                push_element(answer, b"");
+            }
+            check_fits(answer.len() <= answer_bytes_max(self.len()))?;
+        }
+        Ok(())
+    }
+
+    /// What it counts for to look into each segment, in bytes that take as long to copy.
+    pub fn glanced_bytes(&self) -> u64 {
+        GLANCE_BYTES * self.records.segment_count() as u64
+    }
+
+    /// Answers whether fields are there, and how long their values are together.
+    fn measure(&self, call: &Call<'_>, answer: &mut Vec<u8>) {
+        let mut bytes = 0;
+        for name in call.elements.flatten() {
+            let found = self.records.find(name);
+            bytes += found.map_or(0, |found| found.rest.len() as u64);
+            if found.is_some() { push_element(answer, b"") } else { push_absent(answer) }
+        }
+        push_element(answer, &bytes.to_le_bytes());
     }
 
     /// Answers with members left to chance: so many different ones, or so many that may repeat.

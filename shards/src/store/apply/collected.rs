@@ -196,6 +196,7 @@ fn passed_bytes(collection: &Segmented, call: &Call<'_>, answer: &[u8]) -> u64 {
     let (found, [rank, wanted]) = (Elements::of(answer), call.numbers);
     match call.action {
         Action::Pick => found.count() as u64 * PICK_BYTES,
+        Action::All if call.has(Action::WITHOUT_VALUES) => collection.glanced_bytes(),
         Action::Search => {
             let length = collection.len() as u64;
             let limit = { call.elements }.nth(1).and_then(number);

@@ -8,8 +8,8 @@
 
 use super::movement::Movement;
 use super::{Effect, Searches, Source, Steps};
-use crate::collections::answer_bytes;
 use crate::collections::places::search_bytes;
+use crate::collections::{Call, answer_bytes};
 use crate::command::{Command, Keys, Operation, VALUE_BYTES_MAX};
 use crate::ids::Millis;
 use crate::reply::Status;
@@ -78,11 +78,9 @@ impl Store {
                 }
             } else if answered > ANSWERED_BYTES_MAX {
                 answers.push(&Outcome::bare(Status::AnswersTooLong), answer);
-            } else if answer == Answer::Wanted
-                && let ReadOutcome::Done(outcome) = self.read_with(lookup, &command, self.stamp)
-            {
-                answered += work_bytes(&command.operation, &outcome);
-                answers.push(&outcome, answer);
+            } else if answer == Answer::Wanted {
+                answered +=
+                    self.answer_read(lookup, &command, self.stamp, &mut answers).unwrap_or(0);
             }
         }
         self.parting = answers.into_encoded();
@@ -113,11 +111,10 @@ impl Store {
             } else if answered > ANSWERED_BYTES_MAX {
                 answers.push(&Outcome::bare(Status::AnswersTooLong), Answer::Wanted);
             } else {
-                let ReadOutcome::Done(outcome) = self.read_with(lookup, &command, running) else {
+                let Some(bytes) = self.answer_read(lookup, &command, running, &mut answers) else {
                     return ReadOutcome::Due;
                 };
-                answered += work_bytes(&command.operation, &outcome);
-                answers.push(&outcome, Answer::Wanted);
+                answered += bytes;
             }
         }
         self.parting = answers.into_encoded();
@@ -127,6 +124,27 @@ impl Store {
             value: Some(&self.parting),
             ..Outcome::bare(Status::Ok)
         })
+    }
+
+    /// Adds the answer to a read, unless its key is due. Returns what it counts for, in bytes.
+    #[inline]
+    fn answer_read(
+        &mut self,
+        lookup: Lookup,
+        command: &Command<'_>,
+        now: Millis,
+        answers: &mut Answers,
+    ) -> Option<usize> {
+        let before = self.handled_bytes;
+        let ReadOutcome::Done(outcome) = self.read_with(lookup, command, now) else { return None };
+        let bytes = work_bytes(&command.operation, &outcome);
+        answers.push(&outcome, Answer::Wanted);
+        // Fields without their values are a short answer, however many segments they are from.
+        let passed = match command.operation {
+            Operation::Ask { call, .. } if Call::reads_many(call) => self.handled_bytes - before,
+            _ => 0,
+        };
+        Some(bytes.max(passed as usize))
     }
 
     /// Whether a key of these commands is due by `running`, and not by the applied stamp.

@@ -441,3 +441,21 @@ fn a_transaction_searches_no_more_areas_than_there_is_time_for() {
     let read = bench.store.read(&Command { key: b"", operation }, stamp);
     assert!(matches!(read, ReadOutcome::Done(read) if done(read.value.unwrap_or_default()) == 10));
 }
+
+#[test]
+fn a_transaction_lists_no_more_fields_than_there_is_time_for_however_short_they_are() {
+    let (mut bench, value) = (Bench::new(256 << 20), "v".repeat(200));
+    for field in 0..4_096 {
+        let put = call(Kind::Hash, Action::Put, &[&field.to_string(), &value]);
+        bench.apply("hash", Operation::Change { call: &put });
+    }
+    let (mut fields, mut commands) = (Vec::new(), Vec::new());
+    Call { options: Action::WITHOUT_VALUES, ..Call::new(Kind::Hash, Action::All) }
+        .encode(&mut fields);
+    let operation = Operation::Ask { call: &fields, peek: true };
+    (0..500).for_each(|_| Command { key: b"hash", operation }.encode(&mut commands));
+    let encoded = bench.apply("", together(&commands).expect("a transaction")).value;
+    let answers = answers(encoded.as_deref().unwrap_or_default(), Token::default());
+    // Each field has a segment, which counts for 64 bytes of 64 MiB.
+    assert_eq!(answers.filter(|one| one.0.status == Status::Ok).count(), 257);
+}
