@@ -3,7 +3,8 @@
 //! A cursor names a shard and a place in it, both of which mean the same on every node. One request
 //! asks shards one after the other until it has passed as many keys as were wanted, so that a small
 //! database takes one request however many shards it has. On a core port the shards are those that
-//! the core leads. KEYS needs no cursor, and asks several shards at a time.
+//! the core leads. Where those before had few keys it asks several at a time, and uses their answers
+//! in order, as far as a cursor can tell. KEYS needs no cursor, and always asks several.
 //!
 //! The shards send all their keys, and those that match are sorted out here: a pattern is nothing
 //! that a store should spend time on.
@@ -28,7 +29,7 @@ use crate::session::{Connection, PortKind};
 const PLACE_BITS: u32 = 40;
 /// Shards that one SCAN asks, at most.
 const STEPS_MAX: usize = 64;
-/// Shards that KEYS asks at the same time, unless its core is busy. All their keys may have to be
+/// Shards that are asked at the same time, unless the core is busy. All their keys may have to be
 /// matched in one turn.
 const ASKED_MAX: usize = 8;
 /// Bytes of a pattern, at most: each byte of a key may be compared with as many.
@@ -108,8 +109,10 @@ fn begin(
         cursor,
         begun: Vec::new(),
         asked: 0,
+        answers: Vec::new(),
         steps: 0,
         passed: 0,
+        latest_keys: None,
         found: Vec::new(),
         found_count: 0,
         failure: None,
@@ -139,6 +142,14 @@ enum Progress {
     Answered,
 }
 
+/// What a shard has said.
+#[derive(Debug)]
+struct Answer {
+    shard: ShardId,
+    reply: Reply,
+    keys: Vec<u8>,
+}
+
 /// A scan under way.
 #[derive(Debug)]
 struct Scan {
@@ -155,8 +166,12 @@ struct Scan {
     begun: Vec<(ShardId, u64)>,
     /// Those whose answers are owed.
     asked: usize,
+    /// What has come of SCAN's questions, until all have been answered.
+    answers: Vec<Answer>,
     steps: usize,
     passed: usize,
+    /// How many keys the latest shard had, unless this is the first, which may have been begun.
+    latest_keys: Option<usize>,
     /// The keys that match, in RESP.
     found: Vec<u8>,
     found_count: usize,
@@ -166,14 +181,56 @@ struct Scan {
 
 impl Scan {
     fn wants_to_ask(&self, replies: &ReplyQueue) -> bool {
-        let (is_wanted, asked_max) = match self.extent {
-            Extent::Some { count } => (self.passed < count && self.steps < STEPS_MAX, 1),
-            Extent::All => {
-                let asked_max = if replies.is_core_busy() { 1 } else { ASKED_MAX };
-                (self.found.len() <= KEYS_BYTES_MAX, asked_max)
+        let is_wanted = match self.extent {
+            Extent::Some { count } => {
+                let expected = self.latest_keys.unwrap_or(count) * self.asked;
+                self.passed + expected < count && self.steps + self.asked < STEPS_MAX
             }
+            Extent::All => self.found.len() <= KEYS_BYTES_MAX,
         };
+        let asked_max = if replies.is_core_busy() { 1 } else { ASKED_MAX };
         is_wanted && self.asked < asked_max && self.failure.is_none()
+    }
+
+    /// Uses the answers to SCAN's questions up to the first shard that has more, or until it has
+    /// passed `count` keys. Those behind it will be asked again.
+    fn use_answers(&mut self, count: usize) {
+        let mut answers = std::mem::take(&mut self.answers);
+        answers.sort_unstable_by_key(|answer| answer.shard);
+        for Answer { shard, reply, keys } in answers {
+            let before = self.passed;
+            self.sort_out(shard, &reply, &keys);
+            self.latest_keys = (self.steps > 1 && reply.number == 0).then(|| self.passed - before);
+            self.cursor = (u64::from(shard.0) + 1) << PLACE_BITS;
+            if reply.number != 0 || self.passed >= count {
+                return;
+            }
+        }
+    }
+
+    /// Keeps those keys of an answer that are wanted.
+    fn sort_out(&mut self, shard: ShardId, reply: &Reply, keys: &[u8]) {
+        if reply.status != Status::Ok {
+            self.failure.get_or_insert(errors::of_status(reply.status));
+        }
+        if self.failure.is_some() {
+            return;
+        }
+        let mut left_bytes = RETRIED_BYTES_MAX;
+        for (kind, key) in scanned_keys(keys) {
+            self.passed += 1;
+            let is_wanted = |name: &Vec<u8>| name == type_name(kind).as_bytes();
+            let Some(matches) = matches_within(&self.pattern, key, &mut left_bytes) else {
+                self.failure = Some(TAKES_TOO_LONG);
+                return;
+            };
+            if matches && self.type_name.as_ref().is_none_or(is_wanted) {
+                encode::bulk(&mut self.found, key);
+                self.found_count += 1;
+            }
+        }
+        self.steps += 1;
+        self.begun.extend((reply.number != 0).then_some((shard, reply.number)));
     }
 
     /// Takes out the shard that is to be asked next, and where to go on in it.
@@ -229,8 +286,10 @@ impl Errand for Scan {
         connection: &mut Connection,
         context: &mut SessionContext<'_>,
     ) -> Option<usize> {
-        if self.progress == Progress::Answered {
-            return Some(self.request_bytes);
+        match self.progress {
+            Progress::Due => {}
+            Progress::Asked => return None,
+            Progress::Answered => return Some(self.request_bytes),
         }
         while self.wants_to_ask(&connection.replies)
             && let Some((shard, cursor)) = self.next_place(context.cluster)
@@ -263,27 +322,16 @@ impl Errand for Scan {
         let Some(asked) = self.asked.checked_sub(1) else { return };
         let shard = ShardId(reply.token.part as u16);
         replies.settle(shard, false);
-        (self.asked, self.progress) = (asked, Progress::Due);
-        if reply.status != Status::Ok {
-            self.failure.get_or_insert(errors::of_status(reply.status));
+        self.asked = asked;
+        let keys = value.unwrap_or_default();
+        let Extent::Some { count } = self.extent else {
+            self.progress = Progress::Due;
+            return self.sort_out(shard, reply, keys);
+        };
+        self.answers.push(Answer { shard, reply: *reply, keys: keys.to_vec() });
+        if asked == 0 {
+            self.progress = Progress::Due;
+            self.use_answers(count);
         }
-        if self.failure.is_some() {
-            return;
-        }
-        let mut left_bytes = RETRIED_BYTES_MAX;
-        for (kind, key) in scanned_keys(value.unwrap_or_default()) {
-            self.passed += 1;
-            let is_wanted = |name: &Vec<u8>| name == type_name(kind).as_bytes();
-            let Some(matches) = matches_within(&self.pattern, key, &mut left_bytes) else {
-                self.failure = Some(TAKES_TOO_LONG);
-                return;
-            };
-            if matches && self.type_name.as_ref().is_none_or(is_wanted) {
-                encode::bulk(&mut self.found, key);
-                self.found_count += 1;
-            }
-        }
-        self.steps += 1;
-        self.begun.extend((reply.number != 0).then_some((shard, reply.number)));
     }
 }

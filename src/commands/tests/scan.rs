@@ -55,6 +55,42 @@ fn scans_find_every_key_once_whatever_their_steps() {
     assert_eq!(rig.session.outstanding(), 0);
 }
 
+/// Sends a request. Returns its reply, and how many shards were asked together each time.
+fn trips(rig: &mut Rig, request: &str) -> (Vec<String>, Vec<usize>) {
+    let mut trips = Vec::new();
+    rig.feed(format!("{request}\r\n").as_bytes());
+    while !rig.requests.requests().is_empty() {
+        trips.push(rig.requests.requests().len());
+        rig.answer();
+        rig.feed(b"");
+    }
+    (strings(&String::from_utf8(rig.output()).expect("text")), trips)
+}
+
+#[test]
+fn shards_with_few_keys_are_asked_together_and_those_with_many_are_not() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    (0..500).for_each(|number| drop(rig.command(&format!("SET {number} 1"))));
+    let (found, together) = trips(&mut rig, "SCAN 0 COUNT 1000");
+    assert_eq!((found.len(), &together[..3]), (501, &[1, 1, 8][..]));
+    assert_eq!(trips(&mut rig, "SCAN 0 COUNT 5").1, [1]);
+}
+
+#[test]
+fn a_full_shard_among_empty_ones_loses_no_key_and_those_behind_it_none() {
+    for seed in 0..20 {
+        let mut rig = Rig::with_seed(PortKind::AnyCore, seed);
+        let tag = |number: u64| seed * 10 + number.min(5);
+        let names: BTreeSet<_> = (0..60).map(|at| format!("{{{}}}{at}", tag(at))).collect();
+        names.iter().for_each(|name| drop(rig.command(&format!("SET {name} 1"))));
+        for count in [1, 3, 20] {
+            let (mut keys, _) = scan_all(&mut rig, &format!(" COUNT {count}"));
+            keys.sort();
+            assert!(keys.iter().eq(&names), "seed {seed}, COUNT {count}");
+        }
+    }
+}
+
 #[test]
 fn keys_asks_several_shards_at_a_time_and_each_to_its_end() {
     let mut rig = Rig::new(PortKind::AnyCore);
