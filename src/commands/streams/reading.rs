@@ -6,8 +6,9 @@
 //! What comes between an answer and the line it finds by asking again once it stands there, and
 //! later ever more seldom.
 //!
-//! Delivering to a consumer of a group is a write. So a consumer that waits looks whether its group
-//! has something new before it asks for it.
+//! Who hears of an entry asks that stream alone. Delivering to a consumer of a group is a write. So
+//! a consumer looks where its group has something new, and asks only there: unless it reads one
+//! stream, and did not have to wait the last time.
 
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use shards::collections::{Action, Call, Elements, Kind, StreamId, push_element};
 use shards::command::{Command, Operation};
 use shards::ids::{Nanos, ShardId};
 use shards::reply::{Class, Reply, Status};
+use shards::request::ReadFrom;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::form::{entries, no_group_to_read};
@@ -105,6 +107,8 @@ struct Stream {
     key: Vec<u8>,
     shard: ShardId,
     wanted: Wanted,
+    /// Whether it may have something, and was not asked since.
+    is_promising: bool,
     /// What was found, as its elements.
     found: Option<Vec<u8>>,
 }
@@ -112,12 +116,15 @@ struct Stream {
 /// How far it has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// The streams are to be asked.
+    /// The groups are to be looked at. With several a client should not be told that one is not
+    /// there, when another has delivered.
+    Unseen,
+    /// Streams are to be asked. One that is promising has not been passed.
     Begun,
     /// So many have not answered.
     Asking(usize),
-    /// So many groups have not said whether they have something new, and whether one has.
-    Looking(usize, bool),
+    /// So many groups have not said whether they have something new.
+    Looking(usize),
     /// Nobody has anything.
     Waiting,
     /// The client has its answer.
@@ -134,13 +141,8 @@ struct Reader {
     streams: Vec<Stream>,
     failure: Option<String>,
     phase: Phase,
-    /// Streams that were asked since the beginning, or since it waited last.
-    asked: usize,
-    /// Whether all groups are known to be there. With several a client should not be told that one
-    /// is not, when another has delivered.
-    is_checked: bool,
-    /// Whether it was told of something while it asked.
-    was_told: bool,
+    /// Streams that were asked or left out since the beginning, or since it waited last.
+    passed: usize,
     /// What is left of [`FIRST_PAUSES`].
     pauses: &'static [Duration],
     patience: Patience,
@@ -162,8 +164,8 @@ impl Errand for Reader {
 
     fn is_due(&self) -> bool {
         match self.phase {
-            Phase::Begun | Phase::Answered => true,
-            Phase::Asking(_) | Phase::Looking(..) => false,
+            Phase::Unseen | Phase::Begun | Phase::Answered => true,
+            Phase::Asking(_) | Phase::Looking(_) => false,
             Phase::Waiting => self.is_time || self.is_ending,
         }
     }
@@ -175,7 +177,7 @@ impl Errand for Reader {
         context: &mut SessionContext<'_>,
     ) -> Option<usize> {
         match self.phase {
-            Phase::Begun if !self.is_checked => self.look(connection, context),
+            Phase::Unseen => self.look(connection, context),
             Phase::Begun => self.ask(connection, context),
             Phase::Waiting if self.is_ending || self.patience.is_over(context.now.monotonic) => {
                 let is_cut_short = self.is_ending && self.patience == Patience::Endless;
@@ -186,15 +188,20 @@ impl Errand for Reader {
                 });
             }
             Phase::Waiting if self.is_time && self.is_in_line => match self.reading.consumer {
-                None => self.ask(connection, context),
+                None => {
+                    self.streams.iter_mut().for_each(|stream| stream.is_promising = true);
+                    self.ask(connection, context);
+                }
                 Some(_) => self.look(connection, context),
             },
             Phase::Waiting if self.is_time => self.line_up(connection.id(), context),
             _ => {}
         }
-        if self.phase == Phase::Answered && self.counted.take().is_some() {
-            let waits = self.waits(connection.id(), true);
-            context.waiting.asked.extend(waits);
+        if self.phase == Phase::Answered {
+            connection.has_waited = self.counted.take().is_some();
+            if connection.has_waited {
+                context.waiting.asked.extend(self.waits(connection.id(), true));
+            }
         }
         (self.phase == Phase::Answered).then_some(self.request_bytes)
     }
@@ -218,20 +225,16 @@ impl Errand for Reader {
                     _ => self.answer(replies, buffers),
                 }
             }
-            Phase::Looking(unanswered, has_new) => {
+            Phase::Looking(unanswered) => {
                 replies.settle(stream.shard, false);
                 if reply.status != Status::Ok {
                     self.note_failure(place, reply.status);
                 }
-                let has_new = has_new || !value.unwrap_or_default().is_empty();
-                if unanswered > 1 {
-                    self.phase = Phase::Looking(unanswered - 1, has_new);
-                } else if self.failure.is_some() {
-                    self.answer(replies, buffers);
-                } else if has_new || !self.is_checked {
-                    (self.phase, self.is_checked) = (Phase::Begun, true);
-                } else {
-                    self.wait(replies, buffers);
+                self.streams[place].is_promising |= !value.unwrap_or_default().is_empty();
+                match unanswered {
+                    2.. => self.phase = Phase::Looking(unanswered - 1),
+                    _ if self.asks_further() => self.phase = Phase::Begun,
+                    _ => self.answer(replies, buffers),
                 }
             }
             _ => {}
@@ -253,12 +256,14 @@ impl Errand for Reader {
         self.patience != Patience::None && !self.is_ending && self.is_resting()
     }
 
-    fn offer(&mut self, _: u32) -> bool {
-        let waits = self.counted.is_some() && !self.is_ending;
-        match self.phase {
-            Phase::Waiting if waits => self.phase = Phase::Begun,
-            Phase::Begun | Phase::Asking(_) | Phase::Looking(..) if waits => self.was_told = true,
-            _ => return false,
+    fn offer(&mut self, part: u32) -> bool {
+        let waits = self.counted.is_some() && !self.is_ending && self.phase != Phase::Answered;
+        let Some(stream) = self.streams.get_mut(part as usize).filter(|_| waits) else {
+            return false;
+        };
+        stream.is_promising = true;
+        if self.phase == Phase::Waiting {
+            self.phase = Phase::Begun;
         }
         self.pauses = FIRST_PAUSES;
         true
@@ -275,16 +280,16 @@ impl Errand for Reader {
 impl Reader {
     /// Whether it has waited, and has not begun to ask again.
     fn is_resting(&self) -> bool {
-        let is_begun = self.phase == Phase::Begun && self.counted.is_some() && self.asked == 0;
+        let is_begun = self.phase == Phase::Begun && self.counted.is_some() && self.passed == 0;
         is_begun || self.phase == Phase::Waiting
     }
 
-    /// Asks the next streams for what is wanted.
+    /// Asks the next promising streams for what is wanted.
     fn ask(&mut self, connection: &mut Connection, context: &mut SessionContext<'_>) {
-        let (first, mut encoded) = (self.asked, Vec::new());
-        self.asked = self.streams.len().min(first + STREAMS_AT_ONCE);
-        for part in first..self.asked {
-            let stream = &self.streams[part];
+        let (mut asked, mut encoded) = (0, Vec::new());
+        let left = self.streams.iter_mut().enumerate().skip(self.passed);
+        for (part, stream) in left.filter(|(_, stream)| stream.is_promising).take(STREAMS_AT_ONCE) {
+            (stream.is_promising, self.passed, asked) = (false, part + 1, asked + 1);
             encoded.clear();
             self.reading.encode(stream.wanted, &mut encoded);
             let operation = self.reading.operation(&encoded);
@@ -292,14 +297,16 @@ impl Reader {
             let place = (self.sequence, part as u32);
             connection.replies.send(place, stream.shard, &command, context.requests);
         }
-        self.phase = Phase::Asking(self.asked - first);
+        debug_assert!(asked > 0, "nothing would end the wait for answers");
+        self.phase = Phase::Asking(asked);
     }
 
     /// Whether further streams may have something that there is room for.
     fn asks_further(&self) -> bool {
         let found = self.streams.iter().filter_map(|stream| stream.found.as_ref());
         let found_bytes: usize = found.map(Vec::len).sum();
-        self.asked < self.streams.len() && self.failure.is_none() && found_bytes < FOUND_BYTES_MAX
+        let has_more = self.streams[self.passed..].iter().any(|stream| stream.is_promising);
+        has_more && self.failure.is_none() && found_bytes < FOUND_BYTES_MAX
     }
 
     /// Asks the groups whether they have something new.
@@ -314,7 +321,7 @@ impl Reader {
             let place = (self.sequence, part);
             connection.replies.send(place, stream.shard, &command, context.requests);
         }
-        self.phase = Phase::Looking(self.streams.len(), false);
+        self.phase = Phase::Looking(self.streams.len());
     }
 
     fn take_found(&mut self, reply: &Reply, value: &[u8]) {
@@ -376,8 +383,9 @@ impl Reader {
             return self.finish(replies, buffers, |out| encode::nil_array(out, version));
         }
         replies.leave_untimed(self.sequence);
-        self.asked = 0;
-        if std::mem::take(&mut self.was_told) {
+        self.passed = 0;
+        // It was told of something while it asked.
+        if self.asks_further() {
             self.phase = Phase::Begun;
             return;
         }
@@ -579,12 +587,16 @@ fn begin(
     let context = execution.reply_context(Shape::Value);
     let sequence = execution.connection.replies.open(context);
     let cluster = execution.context.cluster;
+    // A look at a replica as it is may miss what is there, and even the group.
+    let is_stale = execution.connection.replies.read_from() == ReadFrom::Stale;
+    let expects_nothing = execution.connection.has_waited && !is_stale;
+    let looks = reading.consumer.is_some() && (wanted.len() > 1 || expects_nothing);
     let stream = |(key, wanted): (&[u8], Wanted)| {
         let shard = cluster.shard_of_key(key);
-        Stream { key: key.to_vec(), shard, wanted, found: None }
+        let is_promising = !looks || is_stale || wanted != Wanted::Undelivered;
+        Stream { key: key.to_vec(), shard, wanted, is_promising, found: None }
     };
     let streams = keys.iter().zip(wanted).map(stream).collect();
-    let is_checked = reading.consumer.is_none() || keys.len() == 2;
     execution.connection.errand = Some(Box::new(Reader {
         sequence,
         request_bytes: execution.request.len(),
@@ -592,10 +604,8 @@ fn begin(
         reading,
         streams,
         failure: None,
-        phase: Phase::Begun,
-        asked: 0,
-        is_checked,
-        was_told: false,
+        phase: if looks { Phase::Unseen } else { Phase::Begun },
+        passed: 0,
         pauses: FIRST_PAUSES,
         patience,
         since_ms: execution.context.now.wall.0,

@@ -68,3 +68,61 @@ fn writes_that_take_elements_count_as_questions() {
         assert_eq!(rig.requests.requests().len(), asked, "{command}: each may be a megabyte");
     }
 }
+
+/// How many writes the engine has been asked for since the last call.
+fn writes(rig: &mut Rig) -> usize {
+    rig.sent.drain(..).filter(|request| !request.is_read).count()
+}
+
+/// A connection to twenty empty streams with a group, and the end of a command that reads them.
+fn twenty_streams() -> (Rig, String) {
+    let mut rig = Rig::with_store();
+    let names: Vec<_> = (0..20).map(|number| format!("s{number}")).collect();
+    names.iter().for_each(|name| drop(rig.command(&format!("XGROUP CREATE {name} g 0 MKSTREAM"))));
+    writes(&mut rig);
+    (rig, format!("STREAMS {}{}", names.join(" "), " >".repeat(20)))
+}
+
+#[test]
+fn a_consumer_writes_only_to_streams_that_have_something_for_it() {
+    let (mut rig, streams) = twenty_streams();
+    let read = format!("XREADGROUP GROUP g c {streams}");
+    assert_eq!((rig.command(&read), writes(&mut rig)), ("*-1\r\n".into(), 0));
+    (5..16).for_each(|number| drop(rig.command(&format!("XADD s{number} 1-1 f v"))));
+    writes(&mut rig);
+    assert!(rig.command(&read).starts_with("*11\r\n"));
+    assert_eq!(writes(&mut rig), 11);
+    // What is pending is nothing new.
+    assert!(rig.command("XREADGROUP GROUP g c STREAMS s0 s5 > 0").contains("1-1"));
+}
+
+#[test]
+fn who_is_told_of_entries_asks_their_streams_alone_whenever_he_hears_of_them() {
+    let (mut rig, streams) = twenty_streams();
+    assert_eq!(rig.command(&format!("XREADGROUP GROUP g c BLOCK 0 {streams}")), "");
+    let sequence =
+        rig.waiting.asked.last().and_then(|wait| wait.waiter).expect("it waits").sequence;
+    assert!(rig.session.offer(sequence, 12));
+    rig.feed(b"");
+    // One that it has passed, and one that it has not.
+    assert!(rig.session.offer(sequence, 3) && rig.session.offer(sequence, 17));
+    let asked = [(); 4].map(|()| {
+        let parts: Vec<_> = rig.requests.requests().iter().map(|asked| asked.token.part).collect();
+        at_once(&mut rig);
+        parts
+    });
+    assert_eq!(asked, [&[12][..], &[17], &[3], &[]]);
+}
+
+#[test]
+fn a_consumer_that_polls_an_empty_stream_writes_only_the_first_time() {
+    let (mut rig, _) = twenty_streams();
+    for expected in [1, 0, 0] {
+        assert_eq!(rig.command("XREADGROUP GROUP g c BLOCK 10000 STREAMS s0 >"), "");
+        rig.now.monotonic.0 += 10_000_000_000;
+        rig.session.pass_time(rig.now.monotonic);
+        assert_eq!((rig.exchange(b""), writes(&mut rig)), (b"*-1\r\n".to_vec(), expected));
+    }
+    rig.command("XADD s0 1-1 f v");
+    assert!(rig.command("XREADGROUP GROUP g c BLOCK 10000 STREAMS s0 >").contains("1-1"));
+}
