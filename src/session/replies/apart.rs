@@ -39,7 +39,9 @@ impl ReplyQueue {
         let mut out = buffers.take_for(value.len() + FRAMING_BYTES);
         out.reserve_exact(value.len() + FRAMING_BYTES);
         slot.context.render(reply, Some(value), self.held.get(slot.held), &mut out);
-        if slot.may_be_withheld() && !self.keeps_answer(&slot, self.buffered_bytes(), out.len()) {
+        // A write whose own value goes in parts is no question, and may return the old one.
+        let may_be_withheld = slot.may_be_withheld() || slot.is_write;
+        if may_be_withheld && !self.keeps_answer(&slot, self.buffered_bytes(), out.len()) {
             out.clear();
             slot.render_withheld(self.held.get(slot.held), &mut out);
         }

@@ -8,6 +8,7 @@ use shards::reply::{Reply, Status};
 
 use super::Rig;
 use super::long_reads::bulk;
+use super::long_writes::request;
 use crate::session::replies::{CORE_CREDIT_BYTES, QUESTIONS_MAX};
 use crate::session::{CoreReads, PortKind};
 
@@ -134,4 +135,19 @@ fn nothing_is_paid_back_while_it_is_needed() {
         }
         assert!(!rig.session.is_aborted());
     }
+}
+
+#[test]
+fn the_old_value_of_a_write_in_parts_takes_credit_too() {
+    let (mut rig, value) = (Rig::new(PortKind::AnyCore), vec![b'v'; 2 * VALUE_BYTES]);
+    rig.facts.value_bytes_max = 16 << 20;
+    rig.request(&[b"SET", b"k", &value]);
+    rig.feed(&request(&[b"GETSET", b"k", &value]));
+    let owed = OUTPUT_BYTES_MAX - VALUE_BYTES;
+    rig.session.connection.replies.push(&mut rig.buffers, |out| out.resize(owed, b'.'));
+    while !rig.requests.requests().is_empty() {
+        rig.answer();
+        rig.feed(b"");
+    }
+    assert!(!rig.session.is_aborted() && rig.output()[owed..] == bulk(&value));
 }
