@@ -114,6 +114,10 @@ impl Summary {
                 Status::AnswersTooLong => {
                     return encode::error(out, errors::READS_TOO_MUCH.as_bytes());
                 }
+                // A shard may be too small for a key, and has gone on with the others.
+                _ if self == Summary::AllOk && each().any(|(one, _)| one.status == Status::Ok) => {
+                    return encode::error(out, errors::PARTLY_DONE.as_bytes());
+                }
                 _ => return encode::error(out, errors::of_status(status).as_bytes()),
             }
             keys += 1;

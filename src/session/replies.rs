@@ -719,7 +719,7 @@ impl ReplyQueue {
             let status = slot.failure.unwrap_or(Status::Ok);
             let reply = Reply { number: slot.total, ..Reply::bare(Token::default(), status) };
             // If a part of the command has happened, the whole has not *not* happened.
-            if slot.some_written && status.class() == Class::NotDone {
+            if slot.some_written && slot.failure.is_some() && status.class() != Class::Unknown {
                 slot.context.render_partly_done(held, output);
             } else if slot.aggregate == Aggregate::Array && status == Status::TooLarge {
                 slot.context.render_too_much(output);

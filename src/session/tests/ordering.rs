@@ -247,7 +247,7 @@ fn a_failed_part_fails_the_whole() {
     let unknown = "-UNKNOWN the link to the leader broke before it answered\r\n";
     assert_eq!(rig.command("MSET a 1 b 2"), unknown);
     rig.engine.key_failure = Some((b"b".to_vec(), Status::TooLarge));
-    assert!(rig.command("MSET a 1 b 2").starts_with("-ERR string exceeds maximum"));
+    assert!(rig.command("MSET b 2").starts_with("-ERR string exceeds maximum"));
 }
 
 #[test]
@@ -258,6 +258,13 @@ fn a_write_that_is_done_in_part_is_never_reported_as_not_done() {
     assert_eq!(rig.command("MSET a 1 b 2"), partly);
     assert_eq!(rig.command("DEL a b"), partly);
     assert_eq!(rig.command("MSET b 2"), "-TRYAGAIN overloaded\r\n");
+    rig.engine.key_failure = Some((b"b".to_vec(), Status::TooLarge));
+    assert_eq!(rig.command("MSET a 1 b 2"), partly);
+    // Keys of one slot, on a shard that is too small for one of them.
+    let (mut rig, long) = (Rig::with_store(), "k".repeat(40_000));
+    rig.engine.store.as_mut().expect("a store").refuse_as_shard_of(32 << 10);
+    assert_eq!(rig.command(&format!("MSET {{t}}{long} 2 {{t}}a 1")), partly);
+    assert!(rig.command(&format!("MSET {{t}}{long} 2 {{t}}{long} 1")).starts_with("-ERR "));
 }
 
 #[test]
