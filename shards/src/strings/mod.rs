@@ -70,6 +70,11 @@ impl<'a> Question<'a> {
         }
     }
 
+    /// Whether it counts or seeks bits, and is answered with a number however many it looks at.
+    pub fn is_about_bits(self) -> bool {
+        matches!(self, Question::Part(question) if question.sought != Sought::Bytes)
+    }
+
     /// Answers it about a string, or about an absent one. The answer may be put together in `room`.
     ///
     /// # Errors

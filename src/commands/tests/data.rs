@@ -294,3 +294,14 @@ fn parts_of_a_string_and_its_bits_are_read_and_written() {
         ],
     );
 }
+
+#[test]
+fn more_counts_of_bits_are_under_way_together_than_reads_of_as_many_bytes() {
+    for (request, at_once) in [("BITCOUNT k", 43), ("BITPOS k 1", 43), ("GETRANGE k 0 -1", 8)] {
+        let (mut rig, request) = (Rig::new(PortKind::AnyCore), format!("{request}\r\n"));
+        rig.facts.value_bytes_max = 1 << 20;
+        rig.exchange(request.repeat(8).as_bytes());
+        rig.feed(request.repeat(100).as_bytes());
+        assert_eq!(rig.requests.requests().len(), at_once, "{request}");
+    }
+}

@@ -120,6 +120,8 @@ pub struct TransactionWeight {
 #[inline]
 pub(super) fn weight_of(operation: &Operation<'_>, value_bytes_max: usize) -> u16 {
     const WEIGHT_BYTES: usize = ANSWERS_BYTES / QUESTIONS_MAX;
+    /// Bits are only looked at, and most strings are far shorter than they may be.
+    const COUNTED_BYTES: usize = 8 * WEIGHT_BYTES;
     match operation {
         Operation::Ask { call, .. } if Call::passes_by_all(call) => SEARCH_WEIGHT,
         Operation::Change { call } if Call::is_laborious(call) => DELIVERY_WEIGHT,
@@ -135,9 +137,10 @@ pub(super) fn weight_of(operation: &Operation<'_>, value_bytes_max: usize) -> u1
         | Operation::Delete { return_old: true, .. }
         | Operation::Expire { return_value: true, .. } => 1,
         Operation::Examine { question, .. } => {
-            let question = Question::decode(question);
-            let bytes = question.map_or(0, |question| question.bytes_max(value_bytes_max));
-            1 + (bytes / WEIGHT_BYTES) as u16
+            let Some(question) = Question::decode(question) else { return 1 };
+            let bytes = question.bytes_max(value_bytes_max);
+            let unit = if question.is_about_bits() { COUNTED_BYTES } else { WEIGHT_BYTES };
+            1 + (bytes / unit) as u16
         }
         _ => 0,
     }
