@@ -18,6 +18,7 @@
 //! with an error leaves nothing done, where Redis keeps what it wrote before.
 
 pub mod images;
+mod moment;
 pub mod rounds;
 pub mod stage;
 mod unpublished;

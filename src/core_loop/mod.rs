@@ -628,7 +628,7 @@ async fn receive_from_siblings(shared: Rc<Shared>, inbox: Inbox) {
                     state.outputs.recycle(frame);
                 }
                 Mail::Wish(wish) => {
-                    let images = wish.grant(&state.engine);
+                    let images = wish.grant(state.engine.store_for_images(wish.shard));
                     state.mesh.send(from.core, Mail::Images(Box::new(images)));
                 }
                 Mail::Images(images) => state.scripts.take_images(*images),

@@ -394,7 +394,7 @@ impl State {
         for wish in self.scripts.take_wishes() {
             let home = layout.placement.core(wish.shard, layout.cores);
             if home == self.here.core {
-                self.scripts.take_images(wish.grant(&self.engine));
+                self.scripts.take_images(wish.grant(self.engine.store_for_images(wish.shard)));
                 has_answered = true;
             } else {
                 self.mesh.send(home, Mail::Wish(Box::new(wish)));

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::cluster::{Cluster, Shape};
 use crate::wire::{Resp, Value};
@@ -330,4 +330,41 @@ fn transfers_by_transaction_keep_the_sum_through_a_failover() {
     let survivor = leader % cluster.shape.nodes + 1;
     let mut connection = cluster.resp(survivor, 7400);
     assert_eq!(look(&mut connection).expect("an answer"), Some(SUM));
+}
+
+/// Long sets are images of whichever replica the script's node has, and short ones are read.
+#[test]
+fn scripts_that_only_read_see_a_member_that_moves_in_exactly_one_set() {
+    const COUNT: &[u8] = b"local sum = 0 \
+        for _, key in ipairs(KEYS) do sum = sum + redis.call('SCARD', key) end return sum";
+    const SETS: [&str; 3] = ["{s}long", "{s}other", "{s}short"];
+    let cluster = Cluster::start(Shape::default());
+    let mut connection = cluster.resp(1, 7400);
+    let members: String = (0..2_000).map(|number| format!(" {number}")).collect();
+    for command in [format!("SADD {{s}}long a b{members}"), format!("SADD {{s}}other{members}")] {
+        assert!(connection.command(&command).integer() >= 2_000);
+    }
+    let readers = Arc::new(AtomicU32::new(CLIENTS as u32 - 2));
+    let working = clients(&cluster, move |client, node| {
+        let mut connection = Resp::connect(node).expect("a connection");
+        if let Some(member) = ["a", "b"].get(client) {
+            let deadline = Instant::now() + DEADLINE;
+            let sets = SETS[..2 + client].iter().cycle();
+            for (from, to) in sets.clone().zip(sets.skip(1)) {
+                connection.command(&format!("SMOVE {from} {to} {member}"));
+                if readers.load(Ordering::Relaxed) == 0 || Instant::now() > deadline {
+                    return;
+                }
+            }
+        }
+        let [long, other, short] = SETS.map(str::as_bytes);
+        let count = |_| connection.call(&[b"EVAL", COUNT, b"3", long, other, short]);
+        let sums: Vec<_> = (0..300).map(count).map(|sum| sum.expect("an answer")).collect();
+        readers.fetch_sub(1, Ordering::Relaxed);
+        let sums: Vec<_> = sums.iter().filter(|sum| !matches!(sum, Value::Error(_))).collect();
+        assert!(sums.len() > 100 && sums.iter().all(|sum| sum.integer() == 4_002), "{sums:?}");
+    });
+    for client in working {
+        client.join().expect("a client that saw no wrong sum");
+    }
 }

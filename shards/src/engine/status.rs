@@ -5,7 +5,7 @@ use super::Core;
 use super::homes::Member;
 use crate::contract::{Role, ShardStatus};
 use crate::ids::{Index, ReplicaId, ShardId};
-use crate::store::Image;
+use crate::store::Store;
 
 impl Core {
     /// The state of the replica of `shard`, if it lives on this core.
@@ -72,18 +72,18 @@ impl Core {
         matches!(self.homes.get(usize::from(shard.0)), Some(Some(home)) if home.calm.is_some())
     }
 
-    /// The image of a key, as far as this core's replica of `shard` has applied its log; `None`
-    /// also if there is no replica, or it is damaged, or knows no leader: one that a recovery has
+    /// The store of this core's replica of `shard`, as far as that has applied its log; `None`
+    /// if there is no replica, or it is damaged, or knows no leader: one that a recovery has
     /// left out may hold writes that the shard has lost.
-    pub fn image(&self, shard: ShardId, key: &[u8]) -> Option<Image> {
+    pub fn store_for_images(&self, shard: ShardId) -> Option<&Store> {
         let home = self.homes.get(usize::from(shard.0))?.as_ref()?;
         let Member::Replica(replica) = &home.member else { return None };
         let is_led = replica.leads() || replica.follows().is_some();
-        (is_led && replica.shows_its_store()).then(|| replica.store().image(key))?
+        (is_led && replica.shows_its_store()).then(|| replica.store())
     }
 
     /// The store of `shard`'s replica on this core: for checkers.
-    pub fn store(&self, shard: ShardId) -> Option<&crate::store::Store> {
+    pub fn store(&self, shard: ShardId) -> Option<&Store> {
         match &self.homes.get(usize::from(shard.0))?.as_ref()?.member {
             Member::Replica(replica) => Some(replica.store()),
             Member::Outsider(_) => None,

@@ -7,10 +7,10 @@
 //! Invariant: a wish gets one answer, and a line has one wish under way at most.
 
 use shards::collections::Kind;
-use shards::engine::Core;
+use shards::command::Operation;
 use shards::ids::{Millis, ShardId};
 use shards::reply::{Reply, Status};
-use shards::store::Image;
+use shards::store::{Image, Store};
 
 use super::stage::Found;
 use crate::session::context::SessionContext;
@@ -20,7 +20,7 @@ use crate::session::context::SessionContext;
 pub struct Wish {
     /// Whose replica.
     pub shard: ShardId,
-    /// The keys.
+    /// All keys of the round.
     pub keys: Vec<Vec<u8>>,
 }
 
@@ -29,15 +29,19 @@ pub struct Wish {
 pub struct Images {
     /// Whose they are.
     pub shard: ShardId,
-    /// One place for each key of the wish.
+    /// One place for each key of the wish, or none at all.
     pub images: Vec<Option<Image>>,
+    /// For each of them the expectation that it is as on the replica.
+    pub keys: Vec<Operation<'static>>,
 }
 
 impl Wish {
-    /// Answers it, on the core that is home to the shard.
-    pub fn grant(&self, engine: &Core) -> Images {
-        let images = self.keys.iter().map(|key| engine.image(self.shard, key)).collect();
-        Images { shard: self.shard, images }
+    /// Answers it by the store of the replica, if that may be looked at.
+    pub fn grant(&self, store: Option<&Store>) -> Images {
+        let each = |store| self.keys.iter().map(move |key| (store, key));
+        let both = |(store, key): (&Store, &Vec<u8>)| (store.image(key), store.expectation(key));
+        let (images, keys) = store.into_iter().flat_map(each).map(both).unzip();
+        Images { shard: self.shard, images, keys }
     }
 }
 

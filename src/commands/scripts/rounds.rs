@@ -6,7 +6,8 @@
 //! meanwhile, the round begins anew. So a key that everybody wants costs two trips per round and
 //! not per script. Others may write it faster than that, though. So a line that has lost twice in
 //! a row [claims](CLAIM) the shard, which takes no trip of its own.
-//! Where nothing was written or claimed, one read of all keys confirms them, and no log is written.
+//! Where nothing was written no log is, if the keys were all as found at one [moment](Moment).
+//! Unless that is known by then, or the shard is claimed, one more read of all keys confirms them.
 //! Long collections are not read: the copy has [images](super::images) of them.
 //!
 //! Invariants:
@@ -37,6 +38,7 @@ use shards::transaction::{
 };
 
 use super::images::{Images, REMEDIES, Remedy, Wish, has_replica};
+use super::moment::{Moment, inspections};
 use super::stage::{Failure, Found, Mark, Stage, error_reply};
 use super::unpublished::Unpublished;
 use crate::commands::errors;
@@ -68,6 +70,8 @@ pub(super) const FOUND_BYTES_MAX: usize = VALUE_BYTES_MAX;
 const LOSSES_BEFORE_CLAIM: u32 = 2;
 /// In place of the number of a key: nobody waits for the answer.
 const UNHEEDED: u32 = u32::MAX;
+/// In that place as well: it is about all keys.
+const ALL_KEYS: u32 = UNHEEDED - 1;
 /// What a script that only reads ends with, if it has seen a write that the shard has refused.
 const MISLED: &str = "TRYAGAIN the script has read what another one failed to write";
 
@@ -210,6 +214,7 @@ struct Line {
     /// Those of the round, with their keys.
     jobs: Vec<Job>,
     found: Vec<Found>,
+    moment: Moment,
     /// What has not been tried yet to come by images.
     remedies: &'static [Remedy],
     /// Whether the next round is to have one script, since several had too much.
@@ -311,18 +316,17 @@ impl Rounds {
                 if let Some(found) = line.found.get_mut(reply.token.part as usize) {
                     found.reply = Some(*reply);
                     found.value = value.map(<[u8]>::to_vec);
+                } else if reply.token.part == ALL_KEYS {
+                    line.moment = Moment::of(reply, value);
                 }
                 line.phase = Phase::Reading;
-                // Answers come in order, so that the last is the one to be missing.
-                if line.found.iter().rev().all(|found| found.reply.is_some()) {
+                if line.is_read() {
                     self.due.push_back(shard);
                 }
             }
             Phase::Confirming { played, expected } => {
                 self.due.push_back(shard);
-                let answers = answers(value.unwrap_or_default(), Token::default());
-                let found = answers.map(|(answer, _)| as_it_is(&answer));
-                if reply.status == Status::Ok && !found.eq(expected) {
+                if matches!(Moment::of(reply, value), Moment::Known(now) if now != expected) {
                     return line.lose();
                 }
                 line.losses = 0;
@@ -384,12 +388,14 @@ impl Rounds {
     }
 
     /// Takes the answer to a wish.
-    pub fn take_images(&mut self, Images { shard, images }: Images) {
+    pub fn take_images(&mut self, granted: Images) {
+        let shard = granted.shard;
         let line = self.lines.get_mut(&shard);
         let Some(line) = line.filter(|line| matches!(line.phase, Phase::Wishing)) else { return };
-        for (found, image) in line.found.iter_mut().filter(|found| found.lacks_image()).zip(images)
-        {
-            if let Some(image) = image {
+        line.moment.follow(&granted);
+        for (found, image) in line.found.iter_mut().zip(granted.images) {
+            // An earlier image gives way, so that all are of one time.
+            if let Some(image) = image.filter(|_| found.lacks_image() || found.image.is_some()) {
                 found.take_image(image);
             }
         }
@@ -444,9 +450,8 @@ impl Line {
             Phase::Reading => {}
             Phase::Wishing | Phase::Confirming { .. } | Phase::Committing { .. } => return,
         }
-        let is_read = self.found.iter().all(|found| found.reply.is_some());
         if matches!(self.phase, Phase::Reading)
-            && is_read
+            && self.is_read()
             && !self.seek_images(shard, rounds, context)
             && !self.read_on(shard, context)
         {
@@ -458,6 +463,12 @@ impl Line {
         if matches!(self.phase, Phase::Idle) && !self.waiting.is_empty() {
             rounds.due.push_back(shard);
         }
+    }
+
+    /// Whether all is answered that was asked about the keys.
+    fn is_read(&self) -> bool {
+        // Answers come in order, so that the last is the one to be missing.
+        !self.moment.is_asked() && self.found.iter().rev().all(|found| found.reply.is_some())
     }
 
     /// Begins a round with the scripts at the front.
@@ -494,6 +505,15 @@ impl Line {
         // So they see all that was written before the claim.
         let ordered = self.has_claim;
         self.ask(shard, self.start(), ReadFrom::Leader, ordered, context);
+        let is_asked = !self.has_claim
+            && self.has_several_keys()
+            && inspect(shard, ALL_KEYS, &self.found, context);
+        self.moment = if is_asked { Moment::Asked } else { Moment::Unknown };
+    }
+
+    /// Whether one of the round's scripts has. What was read of one key was so at one time.
+    fn has_several_keys(&self) -> bool {
+        self.jobs.iter().any(|job| job.keys.len() > 1)
     }
 
     /// Reads as much of a key as there is room for if all are long.
@@ -528,14 +548,14 @@ impl Line {
             return false;
         }
         let Some(remedy) = self.remedies.split_off_first() else { return false };
-        let lacking = self.found.iter_mut().filter(|found| found.lacks_image());
         match remedy {
             Remedy::Wish => {
-                let keys = lacking.map(|found| found.key.to_vec()).collect();
+                let keys = self.found.iter().map(|found| found.key.to_vec()).collect();
                 rounds.wishes.push(Wish { shard, keys });
                 self.phase = Phase::Wishing;
             }
             Remedy::CatchUp => {
+                let lacking = self.found.iter_mut().filter(|found| found.lacks_image());
                 lacking.for_each(|found| found.reply = None);
                 self.ask(shard, self.start(), ReadFrom::Replica, false, context);
             }
@@ -619,8 +639,7 @@ impl Line {
         let played = self.play(shard, &mut stage, &mut rounds.lua, context);
         let (effects, outcomes, spare) = stage.finish(context);
         rounds.spare = Some(Box::new(spare));
-        // What was read of one key needs no confirmation: it was so at one time.
-        if effects.is_empty() && self.jobs.iter().all(|job| job.keys.len() <= 1) {
+        if effects.is_empty() && (!self.has_several_keys() || self.moment.has(&found)) {
             self.losses = 0;
             for (job, played) in self.jobs.drain(..).zip(played) {
                 rounds.end(job, played.reply, played.calls);
@@ -628,10 +647,9 @@ impl Line {
             return;
         }
         // A claim needs an entry to end it anyway.
-        if effects.is_empty()
-            && !self.has_claim
-            && let Some(expected) = confirm(shard, &found, context)
-        {
+        if effects.is_empty() && !self.has_claim && inspect(shard, 0, &found, context) {
+            let expected = found.iter().filter_map(|found| found.reply.as_ref()).map(as_it_is);
+            let expected = expected.collect();
             self.phase = Phase::Confirming { played, expected };
             return;
         }
@@ -700,21 +718,13 @@ fn token(shard: ShardId, part: u32) -> Token {
     Token { connection: ROUNDS, sequence: u32::from(shard.0), part }
 }
 
-/// Asks what all keys are like at one time. Returns what they should be like, unless they are more
-/// than can be asked for.
-fn confirm(
-    shard: ShardId,
-    found: &[Found],
-    context: &mut SessionContext<'_>,
-) -> Option<Vec<Operation<'static>>> {
-    let (mut commands, mut expected) = (Vec::new(), Vec::new());
-    for Found { key, reply, .. } in found {
-        expected.push(as_it_is(reply.as_ref()?));
-        Command { key, operation: Operation::Inspect { peek: true } }.encode(&mut commands);
-    }
-    let command = Command { key: b"", operation: read_together(&commands)? };
-    context.requests.push(shard, token(shard, 0), false, &command);
-    Some(expected)
+/// Asks what all keys are like at one time, unless they are more than can be asked for. Returns
+/// whether it did.
+fn inspect(shard: ShardId, part: u32, found: &[Found], context: &mut SessionContext<'_>) -> bool {
+    let commands = inspections(found);
+    let Some(operation) = read_together(&commands) else { return false };
+    context.requests.push(shard, token(shard, part), false, &Command { key: b"", operation });
+    true
 }
 
 /// Claims a shard or releases it, and does nothing else.

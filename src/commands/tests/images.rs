@@ -5,14 +5,14 @@ use std::collections::VecDeque;
 
 use shards::collections::{Action, Call, Kind, push_element, push_scored};
 use shards::command::{Command, ExpireCondition, Expiry, Operation};
-use shards::ids::{Eviction, Index, Millis, Version};
+use shards::ids::{Index, Millis, Version};
 use shards::reply::{Replies, Token};
 use shards::request::ReadFrom;
-use shards::store::{Answer, Opening, ReadOutcome, Store, StoreSettings};
+use shards::store::{Answer, ReadOutcome, Store};
 
 use crate::commands::errors;
-use crate::commands::scripts::images::Images;
 use crate::session::PortKind;
+use crate::session::tests::fake_engine::store;
 use crate::session::tests::{Rig, WALL_MS};
 
 /// A session on a node that follows.
@@ -28,17 +28,8 @@ struct Follower {
     index: u64,
     /// Bytes of values that rounds and clients have read.
     read_bytes: usize,
-}
-
-fn store() -> Store {
-    let mut store = Store::new(StoreSettings {
-        bytes_max: 1 << 30,
-        value_bytes_max: 1 << 20,
-        eviction: Eviction::Lru,
-        touch_interval: Millis(0),
-    });
-    store.begin_entry(Opening { key_secret: Some(7), ..Opening::at(Millis(WALL_MS)) });
-    store
+    /// How often all keys of a round were asked about together.
+    inspections: usize,
 }
 
 impl Follower {
@@ -52,6 +43,7 @@ impl Follower {
             epoch: Version::FORMED_EPOCH_MAX,
             index: 0,
             read_bytes: 0,
+            inspections: 0,
         }
     }
 
@@ -95,8 +87,7 @@ impl Follower {
         let was_due = self.rig.scripts.is_due();
         self.rig.advance_scripts();
         for wish in self.rig.scripts.take_wishes() {
-            let images = wish.keys.iter().map(|key| self.replica.image(key)).collect();
-            self.rig.scripts.take_images(Images { shard: wish.shard, images });
+            self.rig.scripts.take_images(wish.grant(Some(&self.replica)));
         }
         let (batch, mut replies) = (std::mem::take(&mut self.rig.requests), Replies::default());
         for request in batch.requests() {
@@ -112,6 +103,8 @@ impl Follower {
                 panic!("time stands still");
             };
             self.read_bytes += outcome.value.map_or(0, <[u8]>::len);
+            self.inspections +=
+                usize::from(matches!(command.operation, Operation::ReadTransaction { .. }));
             outcome.push_to(&mut replies, request.token);
         }
         replies.headers.iter().for_each(|reply| self.rig.reply(*reply, replies.value(reply)));
@@ -218,6 +211,61 @@ fn a_script_begins_anew_if_the_collection_changes_behind_its_image() {
     node.fill("k", Kind::Set, 1_000..1_001);
     assert_eq!(node.reply(), ":1001");
     assert_eq!(node.command("SMISMEMBER k 1000 1001"), "*2 :0 :1");
+}
+
+#[test]
+fn sets_that_are_written_all_the_time_are_combined_at_the_first_try_and_without_the_log() {
+    for (large, other) in [(10, 10), (1_000, 10), (1_000, 1_000)] {
+        for keeps_up in [false, true] {
+            let mut node = Follower::new();
+            node.fill("{k}live", Kind::Set, 0..large);
+            node.fill("{k}other", Kind::Set, 0..other);
+            node.catch_up();
+            node.send(&["SINTERCARD", "2", "{k}live", "{k}other"]);
+            let mut steps = 0;
+            while node.step() {
+                steps += 1;
+                node.fill("{k}live", Kind::Set, 5_000 + steps..5_001 + steps);
+                if other == large {
+                    node.fill("{k}other", Kind::Set, 9_000 + steps..9_001 + steps);
+                }
+                if keeps_up {
+                    node.catch_up();
+                }
+            }
+            assert_eq!(node.reply(), format!(":{other}"));
+            assert!(node.inspections == 1 && steps <= 5, "{large}, {other}: {steps} steps");
+        }
+    }
+}
+
+/// Another client moves a member from one set to the other behind each step.
+#[test]
+fn a_script_that_only_reads_never_sees_its_keys_at_different_times() {
+    let script = "return redis.call('SCARD', KEYS[1]) + redis.call('SCARD', KEYS[2])";
+    for (first, second) in [(1_000, 10), (1_000, 1_000), (20, 1_000)] {
+        // Bits say behind which steps the replica catches up, and behind which nothing moves.
+        for plan in 0..256 {
+            let mut node = Follower::new();
+            node.fill("{k}from", Kind::Set, 0..first);
+            node.fill("{k}to", Kind::Set, first..first + second);
+            node.send(&["EVAL", script, "2", "{k}from", "{k}to"]);
+            for step in 0..4 {
+                node.step();
+                if plan >> (4 + step) & 1 == 0 {
+                    let mut call = Vec::new();
+                    Call::new(Kind::Set, Action::Remove).encode(&mut call);
+                    push_element(&mut call, format!("{step:0100}").as_bytes());
+                    node.other("{k}from", Operation::Change { call: &call });
+                    node.fill("{k}to", Kind::Set, step..step + 1);
+                }
+                if plan >> step & 1 == 1 {
+                    node.catch_up();
+                }
+            }
+            assert_eq!(node.reply(), format!(":{}", first + second), "{first}, plan {plan}");
+        }
+    }
 }
 
 #[test]

@@ -294,20 +294,35 @@ fn a_connection_has_more_scripts_under_way_while_replies_are_short_and_the_core_
     }
 }
 
+/// Begins a script that reads `k` and `{k}2`. Another client increments `key` when the engine has
+/// run so many of the round's first requests.
+fn read_around(rig: &mut Rig, requests: usize, key: &str) {
+    rig.feed(b"EVAL \"return redis.call('MGET', KEYS[1], KEYS[2])\" 2 k {k}2\r\n");
+    rig.advance_scripts();
+    let batch = std::mem::take(&mut rig.requests);
+    let before = rig.engine.run(&batch, rig.now.wall);
+    increment(rig, key);
+    let behind = rig.engine.run(&batch, rig.now.wall);
+    for (reply, value) in before.into_iter().take(requests).chain(behind.into_iter().skip(requests))
+    {
+        rig.reply(reply, value.as_deref());
+    }
+}
+
 #[test]
-fn a_script_that_only_reads_several_keys_begins_anew_if_one_has_changed_or_come() {
-    let script = "return redis.call('MGET', KEYS[1], KEYS[2])";
-    for (key, reply) in [("k", "$1\r\n2\r\n$-1"), ("{k}2", "$1\r\n1\r\n$1\r\n1")] {
-        let mut rig = Rig::new(PortKind::AnyCore);
-        rig.command("SET k 1");
-        rig.feed(format!("EVAL \"{script}\" 2 k {{k}}2\r\n").as_bytes());
-        rig.answer();
-        increment(&mut rig, key);
-        assert_eq!(String::from_utf8_lossy(&rig.exchange(b"")), format!("*2\r\n{reply}\r\n"));
-        rig.feed(format!("EVAL \"{script}\" 2 k {{k}}2\r\n").as_bytes());
-        rig.answer();
-        rig.fail_with(Some(Status::NoLeader));
-        assert!(rig.exchange(b"").starts_with(b"-CLUSTERDOWN"), "nobody has confirmed them");
+fn a_script_that_only_reads_several_keys_begins_anew_if_one_has_changed_or_come_between_its_reads()
+{
+    let unchanged = "$1\r\n1\r\n$-1";
+    for (key, changed) in [("k", "$1\r\n2\r\n$-1"), ("{k}2", "$1\r\n1\r\n$1\r\n1")] {
+        for (requests, reply) in [(1, changed), (2, changed), (3, unchanged)] {
+            let mut rig = Rig::new(PortKind::AnyCore);
+            rig.command("SET k 1");
+            read_around(&mut rig, requests, key);
+            assert_eq!(String::from_utf8_lossy(&rig.exchange(b"")), format!("*2\r\n{reply}\r\n"));
+            read_around(&mut rig, 2, key);
+            rig.fail_with(Some(Status::NoLeader));
+            assert!(rig.exchange(b"").starts_with(b"-CLUSTERDOWN"), "nobody has confirmed them");
+        }
     }
 }
 

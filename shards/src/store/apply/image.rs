@@ -6,6 +6,7 @@
 
 use super::super::entries::{NO_DEADLINE, Reference};
 use crate::collections::{Kind, Segmented};
+use crate::command::Operation;
 use crate::ids::{Millis, Version};
 use crate::store::{SHARD_BYTES_MAX, Store, point};
 
@@ -35,6 +36,16 @@ impl Store {
             stamp: self.stamp,
             collection: self.entries.image(address)?,
         })
+    }
+
+    /// The expectation that a key is as it is here. It leaves no trace either.
+    pub fn expectation(&self, key: &[u8]) -> Operation<'static> {
+        let entry = self.find(self.hash(key), key).map(|address| self.entries.get(address));
+        let entry = entry.filter(|entry| entry.deadline() > self.stamp.0);
+        Operation::Expect {
+            version: entry.map_or(Version(0), |entry| entry.version()),
+            expires_at: entry.and_then(|entry| point(entry.deadline())),
+        }
     }
 
     /// From now on refuses what a shard of this size would, and evicts nothing, as that does within
