@@ -75,6 +75,7 @@ pub struct Workload {
     earlier_requests: u64,
     values: Values,
     key_prefix: Vec<u8>,
+    slots: Slots,
     protocol: Protocol,
     read: Template,
     write: Template,
@@ -185,6 +186,7 @@ impl Workload {
             earlier_requests: options.earlier_requests,
             values: Values::new(options.value_size),
             key_prefix: prefix.to_vec(),
+            slots: Slots::new(prefix),
             protocol,
             read,
             write,
@@ -311,13 +313,41 @@ impl Workload {
         if let Some(replayed) = &self.replayed {
             return replayed.slot(key);
         }
-        let mut bytes = [0; 256];
-        let end = self.key_prefix.len() + KEY_DIGITS;
-        let Some(name) = bytes.get_mut(..end) else { return 0 };
-        let (prefix, digits) = name.split_at_mut(self.key_prefix.len());
-        prefix.copy_from_slice(&self.key_prefix);
-        write_digits(key, digits);
-        proto::slot::slot_of(name)
+        self.slots.of(key)
+    }
+}
+
+/// The slots of keys that differ in their digits alone. A CRC is linear: what a pair of digits
+/// changes of it does not depend on the others, so that no key has to be written out for this.
+#[derive(Clone, Debug)]
+struct Slots {
+    /// That of key zero.
+    first: u16,
+    /// What each value of each pair of digits changes, the lowest pair first.
+    changes: Box<[[u16; 100]; KEY_DIGITS / 2]>,
+}
+
+impl Slots {
+    fn new(prefix: &[u8]) -> Slots {
+        let slot = |key| {
+            let mut name = [prefix, &[0; KEY_DIGITS]].concat();
+            write_digits(key, &mut name[prefix.len()..]);
+            proto::slot::slot_of(&name)
+        };
+        let first = slot(0);
+        let changes = std::array::from_fn(|place| {
+            std::array::from_fn(|pair| first ^ slot(pair as u64 * 100_u64.pow(place as u32)))
+        });
+        Slots { first, changes: Box::new(changes) }
+    }
+
+    #[inline]
+    fn of(&self, mut key: u64) -> u16 {
+        self.changes.iter().fold(self.first, |slot, changes| {
+            let pair = key % 100;
+            key /= 100;
+            slot ^ changes[pair as usize]
+        })
     }
 }
 
@@ -357,9 +387,9 @@ fn write_digits(mut number: u64, digits: &mut [u8]) {
 #[inline(always)]
 fn append_decimal(number: u64, out: &mut Vec<u8>) {
     let mut digits = [0; 20];
-    write_digits(number, &mut digits);
-    let start = digits.iter().position(|digit| *digit != b'0').unwrap_or(digits.len() - 1);
-    out.extend_from_slice(digits.get(start..).unwrap_or_default());
+    let start = digits.len() - 1 - number.checked_ilog10().unwrap_or(0) as usize;
+    write_digits(number, &mut digits[start / 2 * 2..]);
+    out.extend_from_slice(&digits[start..]);
 }
 
 #[cfg(test)]
@@ -463,5 +493,19 @@ mod tests {
     fn slots_are_those_of_the_key_as_sent() {
         let workload = Workload::new(&options(Mode::RespCluster));
         assert_eq!(workload.slot(42), proto::slot::slot_of(b"key:000000000042"));
+    }
+
+    #[test]
+    fn slots_are_those_of_the_keys_whatever_braces_their_prefix_has() {
+        let mut random = Random::stream(1, 0);
+        for prefix in ["", "key:", "{tag}:", "open{", "{}", "}{"] {
+            let workload =
+                Workload::new(&Options { key_prefix: prefix.into(), ..options(Mode::Resp) });
+            for _ in 0..1_000 {
+                let (key, mut name) = (random.bits() >> random.below(64), Vec::new());
+                workload.append_key(key, &mut name);
+                assert_eq!(workload.slot(key), proto::slot::slot_of(&name), "{prefix}{key}");
+            }
+        }
     }
 }
