@@ -3,8 +3,8 @@
 //! A cursor names a shard and a place in it, both of which mean the same on every node. One request
 //! asks shards one after the other until it has passed as many keys as were wanted, so that a small
 //! database takes one request however many shards it has. On a core port the shards are those that
-//! the core leads. Where those before had few keys it asks several at a time, and uses their answers
-//! in order, as far as a cursor can tell. KEYS needs no cursor, and always asks several.
+//! the core leads. Where those before had few keys it asks several at a time, and uses their
+//! answers in order, as far as a cursor can tell. KEYS needs no cursor, and always asks several.
 //!
 //! The shards send all their keys, and those that match are sorted out here: a pattern is nothing
 //! that a store should spend time on.
