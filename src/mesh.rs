@@ -20,7 +20,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use shards::ids::CoreIndex;
+use shards::ids::{CoreIndex, Term};
 
 use crate::commands::scripts::images::{Images, Wish};
 use crate::net::doorbell::Doorbell;
@@ -34,8 +34,8 @@ const QUEUE_FRAMES_MAX: usize = 128;
 pub enum Mail {
     /// A frame of the engine, or a note.
     Frame(Vec<u8>),
-    /// What a round of scripts wants of the sibling's replica.
-    Wish(Box<Wish>),
+    /// What a round of scripts wants of the sibling's replica, if that has come to this term.
+    Wish(Box<Wish>, Term),
     /// The answer to that.
     Images(Box<Images>),
 }

@@ -604,19 +604,29 @@ impl Core {
         if !self.router.has(header.shard) {
             return;
         }
+        let is_of_sibling = siblings::is_for_replica(header.batch);
+        let tells_leader =
+            !is_of_sibling && !self.router.is_of_former_terms(header.shard, header.batch);
+        let replies_before = outputs.replies.headers.len();
         while let Some(Ok(item)) = items.next_reply() {
-            let answered = if siblings::is_for_replica(header.batch) {
+            let answered = if is_of_sibling {
                 self.take_sibling_answer(from, header, &item, outputs)
             } else {
                 if item.status == Status::NotLeader {
                     self.router.disbelieve(header.shard, from, header.view);
-                    self.observe(header.shard, header.view, outputs);
+                    if tells_leader {
+                        self.observe(header.shard, header.view, outputs);
+                    }
                 }
                 self.router.answer(header.batch, from, item.ordinal, item.status)
             };
             if let Some(token) = answered {
                 outputs.replies.push(item.to_reply(token), item.value);
             }
+        }
+        // Whoever uses these answers knows their term then, which `store_for_images` relies on.
+        if tells_leader && outputs.replies.headers.len() > replies_before {
+            self.observe(header.shard, header.view, outputs);
         }
     }
 

@@ -627,8 +627,8 @@ async fn receive_from_siblings(shared: Rc<Shared>, inbox: Inbox) {
                     state.step(Input::Frame { from, bytes: &frame });
                     state.outputs.recycle(frame);
                 }
-                Mail::Wish(wish) => {
-                    let images = wish.grant(state.engine.store_for_images(wish.shard));
+                Mail::Wish(wish, term) => {
+                    let images = wish.grant(state.engine.store_for_images(wish.shard, term));
                     state.mesh.send(from.core, Mail::Images(Box::new(images)));
                 }
                 Mail::Images(images) => state.scripts.take_images(*images),

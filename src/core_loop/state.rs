@@ -393,11 +393,13 @@ impl State {
         let (layout, mut has_answered) = (self.cluster.layout(), false);
         for wish in self.scripts.take_wishes() {
             let home = layout.placement.core(wish.shard, layout.cores);
+            let term = self.engine.leaders()[usize::from(wish.shard.0)].term;
             if home == self.here.core {
-                self.scripts.take_images(wish.grant(self.engine.store_for_images(wish.shard)));
+                let images = wish.grant(self.engine.store_for_images(wish.shard, term));
+                self.scripts.take_images(images);
                 has_answered = true;
             } else {
-                self.mesh.send(home, Mail::Wish(Box::new(wish)));
+                self.mesh.send(home, Mail::Wish(Box::new(wish), term));
             }
         }
         has_answered

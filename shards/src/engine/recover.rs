@@ -29,6 +29,10 @@ use crate::wal::{RecoveredReplica, ReplicaRecord, Stage};
 /// Ticks between two questions of a replica without a leader, and two announcements of a leader to
 /// nodes that it misses (1 s).
 pub(super) const ASTRAY_TICKS: u32 = 20;
+/// Terms that a formation passes over if it goes on from a replica's store. That replica may have
+/// missed elections, and the versions of the keys that it brings do not show the new epoch: only
+/// the term tells one that was left out that its own versions are not simply later ones.
+const PASSED_TERMS: u64 = 1_000_000;
 
 impl Core {
     /// The epoch of the formation that the replica of `shard` on this core belongs to.
@@ -93,9 +97,10 @@ impl Core {
         };
         let epoch = home.epoch_to_come(now);
         let formation = Formation { epoch, members: vec![id] };
+        let passed_terms = if salvaged.is_some() { PASSED_TERMS } else { 0 };
         let (store, clock) = salvaged
             .unwrap_or_else(|| (Box::new(Store::new(settings)), ShardClock::at_wall_clock(now)));
-        let term = Term(heard_term.0.max(own_term.0).max(FORMATION.1.0));
+        let term = Term(heard_term.0.max(own_term.0).max(FORMATION.1.0) + passed_terms);
         let record = ReplicaRecord { id, stage: Stage::Member(formation) };
         let hard_state = HardState { term: term.0, commit: FORMATION.0.0, ..HardState::default() };
         let conf_state = ConfState { voters: vec![id.0], ..ConfState::default() };

@@ -154,6 +154,8 @@ struct Route {
     denied: Option<Denied>,
     /// One that says it leads in an earlier term, and when it first did.
     earlier: Option<(LeaderView, Nanos)>,
+    /// Batches before this one were sent before the terms began anew.
+    first_batch_of_terms: u64,
     /// In ascending order of their numbers.
     parked: VecDeque<Parked>,
     /// Batches under way in ascending order, and to whom.
@@ -312,7 +314,14 @@ impl Router {
     pub fn forget_leaders(&mut self, shard: ShardId) {
         if let Some(route) = self.routes.get_mut(usize::from(shard.0)) {
             (route.view, route.denied, route.earlier) = (LeaderView::default(), None, None);
+            route.first_batch_of_terms = self.next_batch;
         }
+    }
+
+    /// Whether the answers to a batch may be of leaders that were forgotten. Their terms would
+    /// outweigh all that is heard from then on.
+    pub fn is_of_former_terms(&self, shard: ShardId, batch: u64) -> bool {
+        batch < self.routes[usize::from(shard.0)].first_batch_of_terms
     }
 
     /// What this core's own replica sees replaces whatever was heard: it is closest to the truth.

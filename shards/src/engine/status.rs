@@ -4,7 +4,7 @@
 use super::Core;
 use super::homes::Member;
 use crate::contract::{Role, ShardStatus};
-use crate::ids::{Index, ReplicaId, ShardId};
+use crate::ids::{Index, ReplicaId, ShardId, Term};
 use crate::store::Store;
 
 impl Core {
@@ -73,13 +73,15 @@ impl Core {
     }
 
     /// The store of this core's replica of `shard`, as far as that has applied its log; `None`
-    /// if there is no replica, or it is damaged, or knows no leader: one that a recovery has
-    /// left out may hold writes that the shard has lost.
-    pub fn store_for_images(&self, shard: ShardId) -> Option<&Store> {
+    /// if there is no replica, or it is damaged, or knows no leader from `term` on. That is the
+    /// term in the [`leaders`](Self::leaders) of the core that has read what the images are held
+    /// against: a replica that a recovery has left out may hold writes that the shard has lost,
+    /// and still believe in its leader if it has stood still.
+    pub fn store_for_images(&self, shard: ShardId, term: Term) -> Option<&Store> {
         let home = self.homes.get(usize::from(shard.0))?.as_ref()?;
         let Member::Replica(replica) = &home.member else { return None };
         let is_led = replica.leads() || replica.follows().is_some();
-        (is_led && replica.shows_its_store()).then(|| replica.store())
+        (is_led && replica.term() >= term && replica.shows_its_store()).then(|| replica.store())
     }
 
     /// The store of `shard`'s replica on this core: for checkers.

@@ -1,5 +1,6 @@
 //! Requests that a core passes on find their leader, however that has come to be another one.
 
+use history::register::Input;
 use shards::contract::{AdminCommand, Durability};
 use shards::ids::{Address, CoreIndex, Index, NodeId};
 
@@ -76,6 +77,81 @@ fn return_after_a_recovery(returns_after: u64) {
     let leader = stage.status(2).and_then(|status| status.leader.leader);
     assert!(leader.is_some());
     assert_eq!(believed(&stage, 2), [leader; 2]);
+}
+
+/// What node 1 has answered arrives when node 2 has heard that the shard began anew on node 3.
+#[test]
+fn a_late_answer_of_a_former_formation_does_not_bring_its_terms_back() {
+    let options = Options { durability: Durability::Fsync, ..quiet() };
+    let mut stage = Stage::settled(options).expect("settled");
+    // The next epoch comes from the clock, which counts in steps of 16 s.
+    stage.pass(20 * SECOND).expect("no violation");
+    for (from, to) in [(1, 2), (2, 1)].repeat(5) {
+        stage.transfer(from, to);
+        stage.pass(200 * MILLI).expect("no violation");
+    }
+    let term = |stage: &Stage| stage.status(2).map(|status| status.leader.term);
+    let former_term = term(&stage);
+    stage.block(&[1], &[2]);
+    stage.ask_anew(2, set("late", None));
+    stage.pass(20 * MILLI).expect("no violation");
+    let late = stage.world.take_held(at(2));
+    stage.world.freeze(at(1), 60 * SECOND);
+    stage.world.crash(NodeId(3), Loss::Everything);
+    stage.world.checkers.forget();
+    stage.world.boot(NodeId(3));
+    stage.world.mail(at(3), None, Mail::Admin(AdminCommand::Recover { shard: SHARD }));
+    assert_eq!(stage.pass_until(1_800 * MILLI, |stage| term(stage) < former_term), Ok(true));
+    assert!(stage.world.workload.is_waiting());
+    late.into_iter().for_each(|flight| stage.world.hand_over(flight));
+    stage.pass(MILLI).expect("no violation");
+    assert!(!stage.world.workload.is_waiting());
+    assert!(term(&stage) < former_term);
+}
+
+/// Node 2 stands still while the shard goes on from node 3, which has missed elections and a write.
+/// Then it is answered by the node that it takes for its leader, before it hears of the recovery.
+#[test]
+fn a_replica_that_a_recovery_has_left_out_gives_no_images_of_what_was_lost() {
+    let options = Options { durability: Durability::Fsync, ..quiet() };
+    let mut stage = Stage::settled(options).expect("settled");
+    stage.ask_anew(1, set("kept", None));
+    stage.pass(200 * MILLI).expect("no violation");
+    stage.world.crash(NodeId(3), Loss::Memory);
+    for (from, to) in [(1, 2), (2, 1)].repeat(5) {
+        stage.transfer(from, to);
+        stage.pass(200 * MILLI).expect("no violation");
+    }
+    stage.ask_anew(1, set("lost", None));
+    stage.pass(200 * MILLI).expect("no violation");
+    let gives_images = |stage: &Stage| {
+        let core = &stage.world.seat(at(2)).expect("it runs").core;
+        core.store_for_images(SHARD, core.leaders()[usize::from(SHARD.0)].term).is_some()
+    };
+    assert!(stage.leads(1) && gives_images(&stage));
+
+    stage.world.freeze(at(2), 60 * SECOND);
+    stage.block(&[1, 3], &[2]);
+    stage.world.crash(NodeId(1), Loss::Everything);
+    stage.world.checkers.forget();
+    [1, 3].into_iter().for_each(|node| stage.world.boot(NodeId(node)));
+    stage.pass(2 * SECOND).expect("no violation");
+    stage.world.mail(at(3), None, Mail::Admin(AdminCommand::Recover { shard: SHARD }));
+    stage.pass(5 * SECOND).expect("no violation");
+    stage.transfer(3, 1);
+    assert_eq!(stage.pass_until(5 * SECOND, |stage| stage.leads(1)), Ok(true));
+
+    let epoch = |stage: &Stage, node| stage.world.seat(at(node)).map(|seat| seat.core.epoch(SHARD));
+    let former_epoch = epoch(&stage, 2);
+    assert_ne!(former_epoch, epoch(&stage, 1));
+    stage.world.take_held(at(2));
+    stage.unblock(&[1], &[2]);
+    stage.world.thaw();
+    stage.ask_anew(2, Input::Get);
+    let is_answered = |stage: &Stage| !stage.world.workload.is_waiting();
+    assert_eq!(stage.pass_until(250 * MILLI, is_answered), Ok(true));
+    assert_eq!(epoch(&stage, 2), former_epoch, "it has not heard of the recovery yet");
+    assert!(!gives_images(&stage));
 }
 
 #[test]
