@@ -629,6 +629,18 @@ def all_elements(server, name, key):
     return sorted({(one, float(other) if name == b"ZSCAN" else other) for one, other in pairs})
 
 
+def compare_unsorted(coracle, redis_server):
+    """SORT BY nosort is not among the drawn commands, whose keys may be sets, without an order."""
+    commands = ["DEL {o}list {o}zset", "RPUSH {o}list c a d b", "ZADD {o}zset 1 c 2 a 3 d 4 b"]
+    commands += [f"SORT {key} BY nosort {order} {limit}"
+                 for key in ("{o}list", "{o}zset") for order in ("ASC", "DESC")
+                 for limit in ("", "LIMIT 1 2", "LIMIT -1 2", "LIMIT 3 -1", "LIMIT 2 9",
+                               "LIMIT 4 1", "LIMIT 1 0")]
+    for command in commands:
+        ours, theirs = (server.ask(*command.encode().split()) for server in (coracle, redis_server))
+        assert ours == theirs, (command, ours, theirs)
+
+
 def compare(coracle, redis_server, seed, count):
     """Sends `count` commands to both and fails at the first answer that differs."""
     commands = Commands(seed)
@@ -655,6 +667,7 @@ def compare(coracle, redis_server, seed, count):
     for pattern in (b"*", b"?", b"[a-b]", b"{tag}*", b"[^a]", b"*k", b"\\a", b"k*k", b"", b"[a"):
         ours, theirs = (all_keys(server, pattern) for server in (coracle, redis_server))
         assert ours == theirs, (pattern, ours, theirs)
+    compare_unsorted(coracle, redis_server)
     names = {b"hash": b"HSCAN", b"set": b"SSCAN", b"zset": b"ZSCAN"}
     for kind, name in names.items():
         for key in [*COLLECTIONS[kind], *KEYS[3:5], b"{s}1", b"{s}4", b"{s}5", b"zlex"]:

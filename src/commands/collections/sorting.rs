@@ -3,6 +3,8 @@
 //! It runs on a copy of its keys, as [scripts](crate::commands::scripts) do. What it does not do:
 //! sort by other keys, or return these, which Redis Cluster refuses as well.
 
+use std::ops::Range;
+
 use proto::resp::request::Arguments;
 use proto::resp::{encode, parse_integer};
 use shards::collections::{Action, Call, Elements, Kind, push_element, score_and_name};
@@ -79,45 +81,63 @@ impl Wish {
     fn elements(&self, stage: &mut Stage<'_>, key: &[u8]) -> Result<Vec<Vec<u8>>, &'static str> {
         let kinds = [Kind::List, Kind::Set, Kind::SortedSet];
         let Some(kind) = stage.collection(key, &kinds)? else { return Ok(Vec::new()) };
-        let all = stage.ask(key, &Call::new(kind, Action::All))?;
+        let places = self.places(stage.length(key, kind)?);
+        // Members of a set have no order that would be the same everywhere.
+        let is_in_order = self.is_unsorted && kind != Kind::Set;
+        let call = match is_in_order {
+            true if places.is_empty() => return Ok(Vec::new()),
+            true => {
+                let numbers = [places.start as i64, places.end as i64 - 1];
+                Call { numbers, ..Call::new(kind, Action::Range) }
+            }
+            false => Call::new(kind, Action::All),
+        };
+        let read = stage.ask(key, &call)?;
         let name =
             |element| if kind == Kind::SortedSet { score_and_name(element).1 } else { element };
-        let mut elements: Vec<&[u8]> = Elements::of(&all).flatten().map(name).collect();
-        if self.is_unsorted {
-            // Members of a set have no order that would be the same everywhere.
-            if kind == Kind::Set {
-                elements.sort_unstable();
-            } else if kind == Kind::SortedSet && self.is_descending {
-                elements.reverse();
-            }
-        } else if self.is_by_bytes {
-            elements.sort_unstable();
-        } else {
-            let number = |element: &&[u8]| match element {
-                [] => Some(0.0),
-                // As in C, blanks may stand in front.
-                text => parse_float(text.trim_ascii_start()),
-            };
-            let numbers: Option<Vec<f64>> = elements.iter().map(number).collect();
-            let numbers = numbers.ok_or("ERR One or more scores can't be converted into double")?;
-            let mut numbered: Vec<_> = numbers.into_iter().zip(elements).collect();
-            numbered.sort_by(|(one, a), (other, b)| {
-                (one + 0.0).total_cmp(&(other + 0.0)).then_with(|| a.cmp(b))
-            });
-            elements = numbered.into_iter().map(|(_, element)| element).collect();
+        let mut wanted: Vec<&[u8]> = Elements::of(&read).flatten().map(name).collect();
+        if !is_in_order {
+            self.sort(&mut wanted)?;
+            wanted.truncate(places.end);
+            wanted.drain(..places.start.min(wanted.len()));
         }
-        if self.is_descending && !self.is_unsorted {
-            elements.reverse();
+        if self.is_descending {
+            wanted.reverse();
         }
-        let [passed, taken] = self.limit.unwrap_or([0, -1]);
-        let passed = usize::try_from(passed).unwrap_or(0);
-        let taken = usize::try_from(taken).unwrap_or(usize::MAX);
-        let wanted = elements.into_iter().skip(passed).take(taken);
-        let bytes: usize = wanted.clone().map(|element| element.len() + 32).sum();
+        let bytes: usize = wanted.iter().map(|element| element.len() + 32).sum();
         if self.times > 1 && bytes.saturating_mul(self.times) > REPEATED_BYTES_MAX {
             return Err(errors::READS_TOO_MUCH);
         }
-        Ok(wanted.flat_map(|element| vec![element.to_vec(); self.times]).collect())
+        Ok(wanted.into_iter().flat_map(|element| vec![element.to_vec(); self.times]).collect())
+    }
+
+    /// Where those that are wanted stand among so many in ascending order.
+    fn places(&self, length: usize) -> Range<usize> {
+        let [passed, taken] = self.limit.unwrap_or([0, -1]);
+        let start = usize::try_from(passed).unwrap_or(0).min(length);
+        let end = start + usize::try_from(taken).unwrap_or(usize::MAX).min(length - start);
+        if self.is_descending { length - end..length - start } else { start..end }
+    }
+
+    /// Puts elements in ascending order.
+    fn sort(&self, elements: &mut Vec<&[u8]>) -> Result<(), &'static str> {
+        if self.is_unsorted || self.is_by_bytes {
+            elements.sort_unstable();
+            return Ok(());
+        }
+        let number = |element: &&[u8]| match element {
+            [] => Some(0.0),
+            // As in C, blanks may stand in front.
+            text => parse_float(text.trim_ascii_start()),
+        };
+        let numbers: Option<Vec<f64>> = elements.iter().map(number).collect();
+        let numbers = numbers.ok_or("ERR One or more scores can't be converted into double")?;
+        let mut numbered: Vec<_> = numbers.into_iter().zip(elements.drain(..)).collect();
+        numbered.sort_by(|(one, a), (other, b)| {
+            (one + 0.0).total_cmp(&(other + 0.0)).then_with(|| a.cmp(b))
+        });
+        elements.extend(numbered.into_iter().map(|(_, element)| element));
+        Ok(())
     }
 }
 

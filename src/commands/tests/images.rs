@@ -423,3 +423,22 @@ fn no_script_is_told_of_a_write_that_the_shard_has_refused_to_another() {
     let replies = node.reply();
     assert!(replies.starts_with("-ERR") && replies.contains("-TRYAGAIN"), "{replies}");
 }
+
+#[test]
+fn a_page_of_a_list_that_is_not_sorted_is_read_however_long_that_is() {
+    let mut node = Follower::new();
+    (0..10).for_each(|part| node.fill("k", Kind::List, part * 5_000..(part + 1) * 5_000));
+    node.catch_up();
+    for (options, [one, other]) in [
+        ("LIMIT 1 2", [1, 2]),
+        ("LIMIT 1 2 DESC", [49_998, 49_997]),
+        ("LIMIT 49998 -1", [49_998, 49_999]),
+        ("LIMIT 49998 7 DESC", [1, 0]),
+    ] {
+        let page = node.command(&format!("SORT k BY nosort {options}"));
+        assert_eq!(page, format!("*2 $100 {one:0100} $100 {other:0100}"), "{options}");
+    }
+    for options in ["LIMIT 0 0", "LIMIT 50000 1", "LIMIT 50000 1 DESC"] {
+        assert_eq!(node.command(&format!("SORT k BY nosort {options}")), "*0", "{options}");
+    }
+}
