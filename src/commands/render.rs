@@ -10,6 +10,7 @@ use shards::transaction::answers;
 use crate::commands::collections::Form;
 use crate::commands::errors;
 use crate::commands::several_keys::Summary;
+use crate::commands::streams::StreamForm;
 
 /// What a reply looks like where the command succeeds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -163,6 +164,20 @@ impl RespReply {
     /// Whether it is the reply to a search of an area.
     pub fn is_of_search(self) -> bool {
         matches!(self.shape, Shape::Collected(Form::Found(_)))
+    }
+
+    /// Whether it is the reply to a read that may pass by a whole list or stream. Its number is the
+    /// length of that.
+    pub fn passes_by_all(self) -> bool {
+        use StreamForm::{Consumers, Groups, Pending, PendingEntries};
+        matches!(
+            self.shape,
+            Shape::Collected(
+                Form::FirstPlace
+                    | Form::Places
+                    | Form::Stream(Groups | Consumers | Pending | PendingEntries)
+            )
+        )
     }
 
     /// Appends what stands before a value of `length` bytes that follows.

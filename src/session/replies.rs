@@ -428,8 +428,8 @@ impl ReplyQueue {
                 // That is its length also where this connection had no room for it.
                 Some(_) => (Topic::FollowedRead, reply.number as usize),
                 None => {
-                    let searched_bytes = slot.context.searched_bytes(reply);
-                    (Topic::Other, searched_bytes.max(answer_bytes(reply.status, value)))
+                    let worked_bytes = slot.context.worked_bytes(reply);
+                    (Topic::Other, worked_bytes.max(answer_bytes(reply.status, value)))
                 }
             };
             let answer = Answer::of(reply.status, bytes);

@@ -170,9 +170,9 @@ impl Action {
     pub const FRONT: u8 = 1;
     /// For ranges and ranks: from the highest score to the lowest.
     pub const REVERSE: u8 = 4;
-    /// For `All` and `Find` of a hash: its values are not wanted. A long one answers with empty
-    /// elements in their places, and ends `Find` with one more: their length together, as eight
-    /// bytes. A packed one, and any of a version that does not know this, answers as without it.
+    /// For `All`, `Pick` and `Find` of a hash: its values are not wanted. A long one answers with
+    /// empty elements in their places, and ends `Find` with one more: their length together, as
+    /// eight bytes. A packed one, and any of an earlier version, answers as without it.
     pub const WITHOUT_VALUES: u8 = 1;
     /// For `Deliver`: nothing becomes pending.
     pub const WITHOUT_PENDING: u8 = 1;

@@ -107,7 +107,9 @@ impl Execution<'_, '_> {
         };
         let count = if arguments.len() == 2 { Some(1) } else { self.integer_at(arguments, 2) };
         let Some(count) = count else { return };
-        let call = Call { numbers: [count, self.seed()], ..Call::new(kind, Action::Pick) };
+        let hides_values = kind == Kind::Hash && form != Form::Pairs;
+        let options = if hides_values { Action::WITHOUT_VALUES } else { 0 };
+        let call = Call { options, numbers: [count, self.seed()], ..Call::new(kind, Action::Pick) };
         self.collection(form, arguments, call, std::iter::empty());
     }
 

@@ -1,6 +1,8 @@
 //! Hashes, lists, sets and sorted sets, through the words of clients. What each command comes to in
 //! all its cases is compared with redis-server by `tests/conformance`.
 
+use shards::reply::{Reply, Status};
+
 use super::dialogue;
 use crate::session::PortKind;
 use crate::session::tests::Rig;
@@ -163,6 +165,59 @@ fn a_connection_begins_with_few_writes_that_search_lists_or_copy_values() {
 }
 
 #[test]
+fn many_transactions_that_search_or_copy_are_under_way_only_if_their_leader_holds_them_back() {
+    let padding = format!("\r\nSET {{a}}3 {}", "x".repeat(1_100));
+    for (request, at_once) in [
+        ("LREM {a}1 1 x".into(), 128),
+        ("RENAME {a}1 {a}2".into(), 128),
+        ("COPY {a}1 {a}2".into(), 128),
+        ("LPOS {a}1 x".into(), 4),
+        (format!("LREM {{a}}1 1 x{padding}"), 4),
+        (format!("COPY {{a}}1 {{a}}2{padding}"), 4),
+    ] {
+        let (mut rig, unit) = (Rig::with_store(), format!("MULTI\r\n{request}\r\nEXEC\r\n"));
+        rig.exchange(unit.repeat(8).as_bytes());
+        rig.feed(unit.repeat(200).as_bytes());
+        assert_eq!(rig.requests.requests().len(), at_once, "{request}");
+    }
+}
+
+#[test]
+fn more_searches_of_a_short_list_or_stream_are_under_way_than_of_a_long_one() {
+    let mut rig = Rig::with_store();
+    rig.command("RPUSH short x");
+    rig.command("XGROUP CREATE stream group 0 MKSTREAM");
+    let push = [&[&b"RPUSH"[..], b"long"][..], &[&b"x"[..]; 1_000]].concat();
+    (0..140).for_each(|_| drop(rig.request(&push)));
+    for (request, at_once) in [
+        ("LPOS short x", 32),
+        ("LPOS long x", 4),
+        ("XPENDING stream group", 32),
+        ("LPOS long x COUNT 1", 4),
+    ] {
+        let request = format!("{request}\r\n");
+        rig.exchange(request.repeat(8).as_bytes());
+        rig.feed(request.repeat(40).as_bytes());
+        assert_eq!(rig.requests.requests().len(), at_once, "{request}");
+        rig.exchange(b"PING\r\n");
+    }
+}
+
+#[test]
+fn searches_that_fail_let_no_more_be_under_way_than_those_of_a_long_list() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.feed("LPOS l x\r\n".repeat(100).as_bytes());
+    for _ in 0..5 {
+        for request in std::mem::take(&mut rig.requests).requests() {
+            rig.reply(Reply::bare(request.token, Status::DeadlinePassed), None);
+        }
+        rig.output();
+        rig.feed(b"");
+    }
+    assert_eq!(rig.requests.requests().len(), 4);
+}
+
+#[test]
 fn fields_are_listed_and_measured_however_long_their_values_are() {
     let mut rig = Rig::with_store();
     for field in ["a", "b", "c", "d", "e", "f"] {
@@ -172,9 +227,13 @@ fn fields_are_listed_and_measured_however_long_their_values_are() {
     let lines = [("HSTRLEN h a", ":900000"), ("HSTRLEN h empty", ":0"), ("HSTRLEN h no", ":0")];
     dialogue(&mut rig, &lines);
     dialogue(&mut rig, &[("HEXISTS h a", ":1"), ("HEXISTS h empty", ":1"), ("HEXISTS h no", ":0")]);
-    let fields = rig.command("HKEYS h");
-    assert!(fields.starts_with("*7\r\n") && fields.contains("empty"), "{fields}");
-    for request in ["HSTRLEN h a\r\n", "HEXISTS h a\r\n"] {
+    for request in ["HKEYS h", "HRANDFIELD h 7"] {
+        let fields = rig.command(request);
+        assert!(fields.starts_with("*7\r\n") && fields.contains("empty"), "{request}: {fields}");
+    }
+    assert!(rig.command("HRANDFIELD h -100").starts_with("*100\r\n"));
+    assert!(rig.command("HRANDFIELD h 2 WITHVALUES").len() > 900_000);
+    for request in ["HSTRLEN h a\r\n", "HEXISTS h a\r\n", "HRANDFIELD h\r\n"] {
         rig.feed(request.as_bytes());
         let answers = rig.engine.run(&std::mem::take(&mut rig.requests), rig.now.wall);
         assert!(answers.iter().all(|(_, value)| value.as_ref().is_some_and(|it| it.len() < 20)));

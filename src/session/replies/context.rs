@@ -3,6 +3,7 @@
 use shards::collections::places::search_bytes;
 use shards::reply::{Reply, Status, Token};
 
+use super::questions::passed_bytes;
 use crate::commands::binary::BinaryReply;
 use crate::commands::render::RespReply;
 
@@ -56,6 +57,14 @@ impl ReplyContext {
     pub(super) fn searched_bytes(self, reply: &Reply) -> usize {
         let is_search = matches!(self, ReplyContext::Resp(context) if context.is_of_search());
         if is_search { search_bytes(reply.status, reply.number) } else { 0 }
+    }
+
+    /// For how many bytes `reply` counts if it is short, and may have been much work; else zero.
+    pub(super) fn worked_bytes(self, reply: &Reply) -> usize {
+        match self {
+            ReplyContext::Resp(context) if context.passes_by_all() => passed_bytes(reply),
+            _ => self.searched_bytes(reply),
+        }
     }
 
     /// Whether the client wants to hear nothing.

@@ -20,7 +20,7 @@
 use proto::limits::{OUTPUT_HIGH_WATER_BYTES, REQUESTS_IN_FLIGHT_MAX};
 use shards::collections::Call;
 use shards::command::Operation;
-use shards::reply::{Class, Status};
+use shards::reply::{Class, Reply, Status};
 use shards::strings::Question;
 use shards::transaction;
 
@@ -34,8 +34,18 @@ const QUESTIONS_AT_FIRST: u16 = 8;
 pub const QUESTIONS_MAX: usize = 128;
 /// Keys of MGET and its kin that count for one: as many are under way as if each were a request.
 const KEYS_PER_QUESTION: usize = REQUESTS_IN_FLIGHT_MAX / QUESTIONS_MAX;
-/// What a question counts for that looks at a whole list, however long that is.
-const SEARCH_WEIGHT: u16 = QUESTIONS_MAX as u16 / 4;
+/// What a question counts for that may look at a whole list. Its answer tells how long that was,
+/// which says nothing of the next one.
+const SEARCH_WEIGHT: u16 = 4;
+/// Bytes of an answer that each element of that list counts for.
+const PASSED_ELEMENT_BYTES: u64 = 4;
+/// So many of them may be under way however long the lists are.
+const SEARCHES_MIN: usize = 4;
+/// What a search or a copy counts for where nothing else holds it back if it is much work.
+const BLIND_SEARCH_WEIGHT: usize = QUESTIONS_MAX / SEARCHES_MIN;
+/// A leader's window for writes that are much work takes only short ones (ADR 62): those of less
+/// than 2 KiB, with all that stands around the commands.
+const LONG_TRANSACTION_BYTES_MIN: usize = 1 << 10;
 /// What a delivery of a stream's entries counts for. It has happened once it is answered, and
 /// a consumer that has found nothing for long may find a megabyte with each of the next ones.
 const DELIVERY_WEIGHT: u16 = 4;
@@ -161,14 +171,18 @@ impl TransactionWeight {
     /// That of one with these encoded commands, for whichever shards.
     pub fn of(commands: &[u8], value_bytes_max: usize) -> Self {
         let (mut questions, mut elements) = (0, 0);
+        let is_long = commands.len() >= LONG_TRANSACTION_BYTES_MIN;
         for command in transaction::each(commands) {
             elements += elements_of(&command.operation);
             questions += match command.operation {
                 // Nothing of the value can be left for later.
                 Operation::Get { .. } => 1 + value_bytes_max / ANSWERS_BYTES,
-                // It is work for every replica that nobody else can come between.
-                Operation::Change { call } if Call::passes_by_all(call) => SEARCH_WEIGHT.into(),
-                Operation::TakeOver { .. } => SEARCH_WEIGHT.into(),
+                // The answer to a transaction does not tell how long its lists were.
+                Operation::Ask { call, .. } if Call::passes_by_all(call) => BLIND_SEARCH_WEIGHT,
+                Operation::Change { call } if is_long && Call::passes_by_all(call) => {
+                    BLIND_SEARCH_WEIGHT
+                }
+                Operation::TakeOver { .. } if is_long => BLIND_SEARCH_WEIGHT,
                 operation => weight_of(&operation, value_bytes_max).into(),
             };
         }
@@ -180,6 +194,14 @@ impl TransactionWeight {
 /// connection. One alone has limits of its own.
 pub fn has_room_beside(owed: usize, bytes: usize) -> bool {
     owed < OUTPUT_HIGH_WATER_BYTES || bytes <= SHORT_ANSWER_BYTES || owed + bytes <= OWED_BYTES_MAX
+}
+
+/// For how many bytes the answer to a search of a list or stream counts. One that has failed may
+/// have waited for too many others.
+pub(super) fn passed_bytes(reply: &Reply) -> usize {
+    let elements = if reply.status.class() == Class::Done { reply.number } else { u64::MAX };
+    let bytes_max = ANSWERS_BYTES / SEARCHES_MIN / usize::from(SEARCH_WEIGHT);
+    elements.saturating_mul(PASSED_ELEMENT_BYTES).min(bytes_max as u64) as usize
 }
 
 /// How many questions may be under way if all are answered with so many bytes.

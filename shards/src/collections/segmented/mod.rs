@@ -239,10 +239,8 @@ impl Segmented {
         match (self.kind, call.action) {
             (kind, _) if kind != call.kind => return Err(Status::Invalid),
             (_, Action::Length) => {}
-            (Kind::Hash, Action::All) if call.has(Action::WITHOUT_VALUES) => self.fields(answer)?,
-            (Kind::Hash, Action::Find) if call.has(Action::WITHOUT_VALUES) => {
-                self.measure(call, answer);
-            }
+            (_, Action::All) if hides_values(call) => self.fields(answer)?,
+            (_, Action::Find) if hides_values(call) => self.measure(call, answer),
             (_, Action::All) => self.copy(0..self.len(), answer)?,
             (Kind::Hash | Kind::Set | Kind::SortedSet, Action::Find) => self.find(call, answer)?,
             (Kind::Hash | Kind::Set | Kind::SortedSet, Action::Pick) => self.pick(call, answer)?,
@@ -273,14 +271,28 @@ impl Segmented {
         check_fits(self.records.copy_reversed(range, answer, bytes_max))
     }
 
-    fn copy_places(&self, places: &[usize], answer: &mut Vec<u8>) -> Result<(), Status> {
-        let bytes_max = answer_bytes_max(places.len());
-        check_fits(self.records.copy_places(places, answer, bytes_max))
+    fn copy_places(
+        &self,
+        call: &Call<'_>,
+        places: &[usize],
+        answer: &mut Vec<u8>,
+    ) -> Result<(), Status> {
+        let (bytes_max, hides_values) = (answer_bytes_max(places.len()), hides_values(call));
+        check_fits(self.records.visit_places(places, |record| {
+            if hides_values {
+                push_element(answer, Elements::of(record).next_present());
+                push_element(answer, b"");
+            } else {
+                answer.extend_from_slice(record);
+            }
+            answer.len() <= bytes_max
+        }))
     }
 
-    /// Refuses to look for so many elements if they are far too much for an answer.
-    fn check_count(&self, count: usize) -> Result<(), Status> {
+    /// Refuses to look for so many elements if they are far too much for the answer to a call.
+    fn check_count(&self, call: &Call<'_>, count: usize) -> Result<(), Status> {
         let average = self.records.accounted_bytes() / self.len().max(1);
+        let average = if hides_values(call) { average.min(GLANCE_BYTES as usize) } else { average };
         check_fits(count <= 1 || count.saturating_mul(average) / 2 <= ANSWER_BYTES_MAX)
     }
 
@@ -334,14 +346,14 @@ impl Segmented {
         let [count, seed] = call.numbers;
         let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
         if count >= 0 {
-            self.check_count(wanted.min(self.len()))?;
-            return self.copy_places(&chosen(self.len(), wanted, seed as u64), answer);
+            self.check_count(call, wanted.min(self.len()))?;
+            return self.copy_places(call, &chosen(self.len(), wanted, seed as u64), answer);
         }
-        self.check_count(wanted)?;
+        self.check_count(call, wanted)?;
         let mut random = SplitMix(seed as u64);
         let length = self.len().max(1) as u64;
         let places: Vec<_> = (0..wanted).map(|_| (random.next() % length) as usize).collect();
-        self.copy_places(&places, answer)
+        self.copy_places(call, &places, answer)
     }
 
     /// Adds fields with values, or members of a set.
@@ -372,9 +384,9 @@ impl Segmented {
     fn pop_members(&mut self, call: &Call<'_>, answer: &mut Vec<u8>) -> Result<i64, Status> {
         let [wanted, seed] = call.numbers;
         let wanted = usize::try_from(wanted).unwrap_or(0).min(self.len());
-        self.check_count(wanted)?;
+        self.check_count(call, wanted)?;
         let start = answer.len();
-        self.copy_places(&chosen(self.len(), wanted, seed as u64), answer)?;
+        self.copy_places(call, &chosen(self.len(), wanted, seed as u64), answer)?;
         let popped = Elements::of(&answer[start..]).flatten();
         Ok(self.records.remove_names(popped) as i64)
     }
@@ -735,6 +747,11 @@ fn is_score(current: Option<f64>, score: f64) -> bool {
 /// Bytes that so many elements may have in an answer: a single one as many as it has.
 fn answer_bytes_max(count: usize) -> usize {
     if count > 1 { ANSWER_BYTES_MAX } else { usize::MAX }
+}
+
+/// Whether a call asks a hash, and does not want its values.
+fn hides_values(call: &Call<'_>) -> bool {
+    call.kind == Kind::Hash && call.has(Action::WITHOUT_VALUES)
 }
 
 fn check_fits(does_fit: bool) -> Result<(), Status> {

@@ -411,8 +411,9 @@ impl Sequence {
         })
     }
 
-    /// Appends the records at some places, in the order of these, as [`Sequence::copy`] does.
-    pub fn copy_places(&self, places: &[usize], out: &mut Vec<u8>, bytes_max: usize) -> bool {
+    /// Shows `visit` the bytes of the records at some places, in the order of these, until it wants
+    /// no more. Says whether it has seen all.
+    pub fn visit_places(&self, places: &[usize], mut visit: impl FnMut(&[u8]) -> bool) -> bool {
         for places in places.chunks(PLACES_AT_ONCE) {
             // In the order of the places it takes one look at each segment.
             let mut sorted: Vec<_> = places.iter().copied().zip(0..).collect();
@@ -436,8 +437,7 @@ impl Sequence {
                     }
                 }
             }
-            found.iter().for_each(|record| out.extend_from_slice(record));
-            if out.len() > bytes_max {
+            if !found.into_iter().all(&mut visit) {
                 return false;
             }
         }

@@ -197,6 +197,8 @@ fn passed_bytes(collection: &Segmented, call: &Call<'_>, answer: &[u8]) -> u64 {
     match call.action {
         Action::Pick => found.count() as u64 * PICK_BYTES,
         Action::All if call.has(Action::WITHOUT_VALUES) => collection.glanced_bytes(),
+        // Entries that have not been idle for long enough are passed by.
+        Action::PendingEntries if call.numbers[1] > 0 => collection.searched_bytes(),
         Action::Search => {
             let length = collection.len() as u64;
             let limit = { call.elements }.nth(1).and_then(number);
