@@ -34,6 +34,11 @@ ETCD_QUOTA_BYTES = 8 << 30
 NETWORKS = itertools.cycle(range(32, 64))
 ANY_CORE_PORT, CORE_PORT, HTTP_PORT = 7400, 7401, 7480
 STOP_SECONDS = 15
+# Our programs, and what names other builds of them in the environment.
+VARIABLES = {"coracle": "CORACLE", "coracle-loadgen": "CORACLE_LOADGEN", "coracle-echo": "ECHO",
+             "coracle-relay": "RELAY"}
+# Logs are at rest if no more is written to them in so long.
+RESTING_BYTES_MAX, RESTING_SECONDS = 256 << 10, 0.05
 # What an entry with a time to live counts for against the limit of memory, beside a short value.
 REDIS_ENTRY_BYTES, CORACLE_ENTRY_BYTES = 186, 79
 # If there are any, the servers of a contestant keep their data in these directories, one each.
@@ -173,9 +178,14 @@ def redis_command(host, directory, *more):
             directory, "--daemonize", "no", *more]
 
 
+def program(name):
+    """Where one of ours is, also for who starts it in another directory."""
+    built = os.path.join(ROOT, "target/release", name)
+    return os.path.abspath(os.environ.get(VARIABLES[name], built))
+
+
 def coracle_command(*flags):
-    binary = os.environ.get("CORACLE", os.path.join(ROOT, "target/release/coracle"))
-    return [os.path.abspath(binary), "serve", "--pin", "float", *flags]
+    return [program("coracle"), "serve", "--pin", "float", *flags]
 
 
 def new_hosts(count):
@@ -190,10 +200,11 @@ def redis(replicas=0, settings=("--appendonly", "no")):
     with Servers() as servers:
         primary, *followers = hosts = new_hosts(replicas + 1)
         for node, host in enumerate(hosts, 1):
-            follow = []
+            # By default a replica that was dropped waits five seconds, and costs nothing meanwhile.
+            follow = ["--repl-diskless-sync-delay", "0"]
             if host != primary:
                 follow = ["--replicaof", primary, str(REDIS_PORT), "--repl-diskless-load",
-                          "on-empty-db", "--repl-diskless-sync-delay", "0"]
+                          "on-empty-db"]
             directory = servers.data_directory(node)
             servers.spawn(*redis_command(host, directory, *settings, *follow))
         # One that was there before would answer sooner than this one gives up.
@@ -251,7 +262,16 @@ def coracle(options, protocol="resp-cluster", durability="memory", nodes=3, core
         servers.addresses = [f"{host}:{port}" for host in hosts]
         servers.protocol, servers.are_apart = protocol, apart
         servers.generator_flags = ["--read-from", read_from]
+        if durability == "fsync":
+            servers.is_settled = lambda: are_logs_at_rest(servers)
         yield servers
+
+
+def are_logs_at_rest(servers):
+    """Whether no checkpoint is being written: one that has begun goes on without load."""
+    before = servers.disk_bytes()
+    time.sleep(RESTING_SECONDS)
+    return servers.disk_bytes() - before <= RESTING_BYTES_MAX
 
 
 @contextlib.contextmanager
@@ -311,8 +331,8 @@ def etcd():
 
 @contextlib.contextmanager
 def echo():
-    """Coracle's executor and frames on one thread, without a store: what a request costs at
-    least."""
+    """Coracle's executor and frames on one thread, without a store, and with system calls of its
+    own for each connection."""
     with Servers() as servers:
         add_storeless(servers, "echo", ECHO_HOST)
         yield servers
@@ -331,9 +351,8 @@ def relay():
 
 def add_storeless(servers, name, host, *flags):
     """Starts a program of benches/echo, and waits until it answers."""
-    binary = os.environ.get(name.upper(), os.path.join(ROOT, f"target/release/coracle-{name}"))
     address = f"{host}:{ANY_CORE_PORT}"
-    servers.spawn(binary, "--addr", address, *flags)
+    servers.spawn(program(f"coracle-{name}"), "--addr", address, *flags)
     servers.wait_for(f"the {name} server answers",
                      lambda: "PONG" in ask(host, ANY_CORE_PORT, "*1\r\n$4\r\nPING"))
     servers.addresses.append(address)

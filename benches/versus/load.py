@@ -13,9 +13,12 @@ import sys
 import time
 import types
 
-from contestants import ROOT
+from contestants import program
 
 WARM_UP_SECONDS = 1
+# What is in flight at the end of a turn does not count, and is an eighth of a slow contestant's
+# second. So each turn begins with as much in flight.
+TURN_WARM_UP_SECONDS = 0.25
 # Contestants are compared by reads that find their keys.
 HIT_RATIO_MIN = 0.99
 # A new log is still being laid out, and never shortened. So long it is written as fast as it can be
@@ -47,8 +50,7 @@ def value_sizes(options):
 
 def generate(servers, options, *flags, keys=None, addresses=None):
     """Runs the load generator against servers to its end."""
-    binary = os.environ.get("CORACLE_LOADGEN", os.path.join(ROOT, "target/release/coracle-loadgen"))
-    command = [*servers.generator_prefix, binary,
+    command = [*servers.generator_prefix, program("coracle-loadgen"),
                "--addr", ",".join(addresses or servers.addresses), "--protocol", servers.protocol,
                "--connections", str(options.connections), "--keys", str(keys or options.keys),
                "--value-size", value_sizes(options), "--quiet", *servers.generator_flags,
@@ -152,7 +154,7 @@ def alternate(label, names, starts, options, *flags):
                 for name in names if (round_number + turn) % 2 == 0 else names[::-1]:
                     seed = str(round_number * options.turns + turn)
                     result = measure_filled(servers[name], options, *flags, "--seed", seed,
-                                            warm_up_seconds=0)
+                                            warm_up_seconds=TURN_WARM_UP_SECONDS)
                     results[name].append(result)
                     tell(f"{label} round {round_number} turn {turn} {name}", result)
     return results

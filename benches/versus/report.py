@@ -37,8 +37,8 @@ def summarize(operation, results, **more):
         for name in ("server_cpu", "busiest_server_cpu", "p50", "p99", "p999", *parts):
             compare(row, rows[0], f"{name}_ratio", f"{name}_us")
         # What does nothing with a request but answer it, where it took part.
-        for least in (other for other in rows if other["contestant"] == "echo"):
-            compare(row, least, "server_cpu_over_echo", "server_cpu_us")
+        for echo in (other for other in rows if other["contestant"] == "echo"):
+            compare(row, echo, "server_cpu_over_echo", "server_cpu_us")
     return rows
 
 

@@ -1,7 +1,8 @@
 """How long a server that was killed takes until it serves again what it held.
 
 One server of each kind is filled once; redis-server writes its RDB file, Coracle has its log. Both
-are killed, and then started again in turn. The files are in the page cache for both.
+are killed, and then started again in turn. The RDB file is in the page cache, and the log from its
+first reading on. Coracle reads with all CPUs, and redis-server with one.
 """
 
 import contextlib

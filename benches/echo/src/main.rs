@@ -1,5 +1,6 @@
 //! A server that has no store: it answers GET and SET with the frames that Coracle would send, and
-//! does nothing besides. What Coracle costs beyond it, per request, is what Coracle does.
+//! does nothing besides. It is what glommio gives without effort, and no lower bound: Coracle
+//! serves all sockets of a turn by one system call (ADR 19), and so takes less without pipelining.
 //!
 //! The same executor as Coracle's, on one thread: a task per connection receives whatever is there
 //! into a buffer that all connections share, answers every whole request in it and sends once. The
