@@ -112,7 +112,7 @@ pub struct Cli {
     /// A core workload of YCSB: its shares of reads and writes and its popularity of keys. E is
     /// refused, because it scans.
     #[arg(long, value_enum, value_name = "NAME",
-          conflicts_with_all = ["reads", "ratio", "distribution", "ttl"])]
+          conflicts_with_all = ["reads", "ratio", "distribution", "ttl", "ttl_share"])]
     pub ycsb: Option<YcsbName>,
     /// Replay the requests of a trace: lines of timestamp,key,size,operation,TTL. Keys, sizes,
     /// reads, writes, removals and times to live are the trace's, and its end ends the run. Without

@@ -274,9 +274,13 @@ impl<W: Wire> Connection<W> {
     /// Whether it can take a request now, `pipeline` being the most in flight.
     #[inline]
     pub fn has_room(&self, pipeline: usize) -> bool {
-        self.state == State::Open
-            && self.wire.in_flight() < pipeline
-            && self.output.len() - self.sent < UNSENT_BYTES_MAX
+        self.state == State::Open && self.wire.in_flight() < pipeline && !self.is_clogged()
+    }
+
+    /// Whether so much is not sent that it takes no request.
+    #[inline]
+    pub fn is_clogged(&self) -> bool {
+        self.output.len() - self.sent >= UNSENT_BYTES_MAX
     }
 
     /// A start of its schedule finds no room.

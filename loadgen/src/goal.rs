@@ -95,7 +95,10 @@ impl Goal {
             Figure::Mean => report.all.mean_ns,
             Figure::Max => report.all.max_ns as f64,
             Figure::Backlog => {
-                let afterwards = report.all.count as f64 - report.throughput * report.measured_s;
+                let answered = report.all.count as f64 - report.throughput * report.measured_s;
+                // What was never sent or never answered is known to have failed only then.
+                let drain = report.seconds.iter().filter(|row| row.phase == "drain");
+                let afterwards = answered + drain.map(|row| row.failed).sum::<u64>() as f64;
                 report.setting.rate.map_or(0.0, |rate| afterwards / rate * 1e9)
             }
         }

@@ -24,6 +24,8 @@ pub const LATENCY_NS_MAX: u64 = 600_000_000_000;
 const DIGITS: u8 = 3;
 /// Different error codes that are told apart; further ones are counted together.
 const CODES_MAX: usize = 16;
+/// What the last of them is called then.
+const OTHER_CODES: &str = "(others)";
 /// Bytes that are kept of what a server says with an error.
 const TEXT_BYTES_MAX: usize = 200;
 
@@ -143,7 +145,8 @@ impl Counts {
             *sum += count;
         } else if self.codes.len() < CODES_MAX {
             self.codes.push((code.to_owned(), count));
-        } else if let Some((_, sum)) = self.codes.last_mut() {
+        } else if let Some((name, sum)) = self.codes.last_mut() {
+            OTHER_CODES.clone_into(name);
             *sum += count;
         }
     }
@@ -153,6 +156,11 @@ impl Counts {
         if !is_known && self.texts.len() < CODES_MAX {
             self.texts.push((code.to_owned(), text()));
         }
+    }
+
+    /// Requests that were answered with an error.
+    pub fn refused(&self) -> u64 {
+        self.refused_not_done + self.refused_unknown
     }
 
     /// Requests that were answered as asked.
@@ -450,6 +458,7 @@ mod tests {
         }
         let counts = recorder.rotate(fresh(), Phase::Drain, 1, 0).counts.clone();
         assert_eq!(counts.codes.len(), CODES_MAX);
+        assert_eq!(counts.codes[CODES_MAX - 1].0, OTHER_CODES);
         assert_eq!(counts.texts.len(), CODES_MAX);
         for (code, text) in &counts.texts {
             assert!(text.starts_with(&format!("{code} é")), "{text:?}");

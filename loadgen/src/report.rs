@@ -331,6 +331,8 @@ pub struct Report {
     #[serde(skip)]
     done_in_time: u64,
     #[serde(skip)]
+    refused_in_time: u64,
+    #[serde(skip)]
     measured_ns: u64,
     /// When the last measured interval ended.
     #[serde(skip)]
@@ -446,6 +448,7 @@ impl Report {
             counts: Counts::default(),
             late_after_ns: options.late_after.as_nanos() as u64,
             done_in_time: 0,
+            refused_in_time: 0,
             measured_ns: 0,
             measured_end_ns: 0,
             gave_up: false,
@@ -479,6 +482,7 @@ impl Report {
         self.carried_ns_max = self.carried_ns_max.max(second.carried.max());
         if second.phase == Phase::Measured {
             self.done_in_time += second.done();
+            self.refused_in_time += second.counts.refused();
             self.measured_ns += second.length_ns;
             self.measured_end_ns = second.start_ns + second.length_ns;
             self.bytes_sent += second.counts.bytes_sent;
@@ -580,7 +584,8 @@ impl Report {
 
     fn generator(&self, summaries: &[Summary]) -> Generator {
         let counts = &self.counts;
-        let per_operation = |ns: u64| ns as f64 / self.done_in_time.max(1) as f64;
+        let operations = self.done_in_time + self.refused_in_time;
+        let per_operation = |ns: u64| ns as f64 / operations.max(1) as f64;
         let threads: Vec<ThreadUse> = summaries.iter().map(ThreadUse::of).collect();
         let due = self.all.count + counts.failed();
         Generator {
@@ -634,13 +639,14 @@ impl Report {
         limits
     }
 
-    fn warn(&self) -> Vec<String> {
+    /// Which requests are not among the latencies.
+    fn omissions(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         let counts = &self.counts;
         if let Some(requests) = self.setting.requests.filter(|_| self.gave_up) {
             warnings.push(format!(
-                "gave up after {} of {requests} requests: no more replies came; what was measured \
-                 ends with the last one",
+                "gave up after {} of {requests} requests: no more of them succeeded; what was \
+                 measured ends with the last one that did",
                 self.all.count + counts.failed() - counts.unsent
             ));
         }
@@ -659,6 +665,20 @@ impl Report {
                  missing from them"
             ));
         }
+        if counts.refused() > 0 {
+            warnings.push(format!(
+                "{} requests ({:.1} %) were answered with errors; throughput and latencies are \
+                 those of the others",
+                counts.refused(),
+                counts.refused() as f64 * 100.0 / (self.all.count + counts.failed()) as f64
+            ));
+        }
+        warnings
+    }
+
+    fn warn(&self) -> Vec<String> {
+        let mut warnings = self.omissions();
+        let counts = &self.counts;
         if counts.foreign_values > 0 {
             warnings.push(format!(
                 "{} values had a length that this run does not write: other data is loaded; \

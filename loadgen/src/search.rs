@@ -22,7 +22,7 @@ use crate::goal::Goal;
 use crate::options::{Options, Pacing};
 use crate::report::Report;
 use crate::run::{Error, run};
-use crate::second::milliseconds;
+use crate::second::{latency, milliseconds};
 use crate::shape::{RATE_MAX, Shape};
 
 /// Lowest rate that is tried, in requests a second.
@@ -183,10 +183,10 @@ impl Trial {
              max {:>10}  failed {}  {verdict}",
             self.rate,
             self.report.throughput,
-            milliseconds(all.p50_ns),
-            milliseconds(all.p99_ns),
-            milliseconds(all.p999_ns),
-            milliseconds(all.max_ns),
+            latency(all.p50_ns),
+            latency(all.p99_ns),
+            latency(all.p999_ns),
+            latency(all.max_ns),
             self.report.failed(),
         )
     }

@@ -116,10 +116,10 @@ impl Second {
             "{at_s:>6.1} s {:>11.0} op/s  p50 {:>9}  p99 {:>9}  p99.9 {:>9}  max {:>9}  \
              errors {}{phase}",
             self.rate(),
-            milliseconds(all.value_at_quantile(0.5)),
-            milliseconds(all.value_at_quantile(0.99)),
-            milliseconds(all.value_at_quantile(0.999)),
-            milliseconds(all.max()),
+            latency(all.value_at_quantile(0.5)),
+            latency(all.value_at_quantile(0.99)),
+            latency(all.value_at_quantile(0.999)),
+            latency(all.max()),
             self.counts.failed(),
         )
     }
@@ -139,4 +139,9 @@ pub(crate) fn per_second(count: u64, length_ns: u64) -> f64 {
 /// For people.
 pub(crate) fn milliseconds(nanoseconds: u64) -> String {
     format!("{:.3} ms", nanoseconds as f64 / 1e6)
+}
+
+/// The same for the latency of a span, which is zero where nothing was answered in it.
+pub(crate) fn latency(nanoseconds: u64) -> String {
+    if nanoseconds == 0 { "-".into() } else { milliseconds(nanoseconds) }
 }

@@ -3,6 +3,9 @@
 
 use std::time::Duration;
 
+/// A year. Sums of hundreds of them can still be counted in nanoseconds.
+const DURATION_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
+
 fn split(text: &str) -> (&str, &str) {
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     text.split_at(end)
@@ -41,7 +44,8 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     };
     let number: f64 =
         number.parse().map_err(|_| format!("`{text}` does not start with a number"))?;
-    Duration::try_from_secs_f64(number * seconds).map_err(|_| format!("`{text}` is too long"))
+    let span = Duration::try_from_secs_f64(number * seconds).ok();
+    span.filter(|span| *span <= DURATION_MAX).ok_or_else(|| format!("`{text}` is too long"))
 }
 
 /// A latency: a number above 0 with `ns`, `us`, `ms` or `s`.
@@ -138,7 +142,9 @@ mod tests {
         {
             assert!(bytes(wrong).is_err(), "{wrong}");
         }
-        for wrong in ["", "s", "10sec", "-1s", "1d", "5 s", "1.2.3", "99999999999999999999h"] {
+        for wrong in
+            ["", "s", "10sec", "-1s", "1d", "5 s", "1.2.3", "9000h", "99999999999999999999h"]
+        {
             assert!(duration(wrong).is_err(), "{wrong}");
         }
         for wrong in ["", "1", "ms", "0ms", "-1ms", "1m", "601s", "1.2.3s"] {

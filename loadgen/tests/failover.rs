@@ -115,6 +115,18 @@ fn open_loop(cluster: &Cluster, duration_ms: u64, timeout_ms: u64) -> Options {
     }
 }
 
+#[test]
+fn a_leader_that_says_that_the_cluster_is_down_is_left_for_its_successor() {
+    let cluster = Cluster::new(8192, None);
+    let report = run(open_loop(&cluster, 3_000, 3_500), &mut |_| {
+        cluster.is_second_cut_off.store(true, Ordering::Relaxed);
+        cluster.border.store(16_384, Ordering::Relaxed);
+    })
+    .expect("a report");
+    let windows = &report.shards[1].unavailable;
+    assert!(windows.iter().all(|window| window.recovered), "{windows:?}");
+}
+
 /// Its connections have room for all requests of the run, and none times out before the end.
 #[test]
 fn the_window_of_a_leader_that_falls_silent_ends_when_another_leads() {

@@ -132,6 +132,20 @@ fn refusals_are_the_servers_failure_also_where_the_generator_misses_another_goal
 }
 
 #[test]
+fn a_server_that_is_behind_at_the_end_has_not_kept_up_however_many_errors_are_allowed() {
+    let requests = AtomicUsize::new(0);
+    let server = Server::new(move |_| match requests.fetch_add(1, Ordering::Relaxed) {
+        ..100 => Act::Say(b"$-1\r\n".to_vec()),
+        _ => Act::Ignore,
+    });
+    let (duration, timeout) = (Some(Duration::from_millis(500)), Duration::from_secs(1));
+    let wanted = SearchOptions { goals: vec!["errors=99%".parse().expect("a goal")], ..goals(1) };
+    let options = Options { duration, timeout, ..short(&server) };
+    let outcome = search(&options, &wanted, &mut |_| {}).expect("an outcome");
+    assert_eq!(outcome.rate, None, "{}", outcome.trials[0].line());
+}
+
+#[test]
 fn a_trial_in_which_nothing_was_due_meets_no_goal() {
     let (server, _) = server(&[true; 50]);
     let options = Options { connections: 1, warmup: Duration::from_millis(200), ..short(&server) };

@@ -148,6 +148,25 @@ fn a_closed_loop_makes_exactly_the_requests_it_was_asked_for() {
 }
 
 #[test]
+fn a_pipeline_of_long_values_is_filled_before_the_first_is_answered() {
+    let count = AtomicU64::new(0);
+    let server = Server::new(move |arguments| match is(arguments, "SET") {
+        false => Act::Say(b"$-1\r\n".to_vec()),
+        true if count.fetch_add(1, Ordering::Relaxed) < 7 => Act::Ignore,
+        true => Act::Say(b"+OK\r\n".repeat(8)),
+    });
+    let report = measure(Options {
+        connections: 1,
+        pipeline: Some(8),
+        read_share: 0.0,
+        requests: Some(8),
+        value_size: "1MiB".parse().expect("a size"),
+        ..options(&server, Mode::Resp)
+    });
+    assert_eq!((report.all.count, report.errors.timeouts), (8, 0));
+}
+
+#[test]
 fn loading_writes_every_key_once_and_reads_find_it() {
     let store = Arc::new(Store::default());
     let kept = Arc::clone(&store);
@@ -250,6 +269,10 @@ fn errors_are_counted_by_class() {
         });
         let errors = &report.errors;
         assert_eq!((errors.not_done, errors.unknown, report.all.count), (not_done, unknown, 0));
+        let is_told =
+            |text: &String| text.starts_with("1000 requests (100.0 %) were answered with");
+        assert!(report.warnings.iter().any(is_told), "{:?}", report.warnings);
+        assert!(!report.render_over_time().contains("0.000"), "nothing was answered in no time");
         assert_eq!(errors.codes.len(), 1);
         let code = &errors.codes[0].0;
         assert!(refusal.starts_with(&format!("-{code} ")));

@@ -320,6 +320,20 @@ fn a_duration_cuts_a_trace_where_its_times_say() {
 }
 
 #[test]
+fn a_pause_of_the_trace_counts_as_time_until_the_duration_is_over() {
+    let mut lines = lines(21);
+    lines[20].time_s += 3600.0;
+    let store = Store::default();
+    let server = Server::new(move |arguments| Act::Say(store.reply(arguments)));
+    let report = measure(Options {
+        pacing: Pacing::Recorded { speed: 1.0 },
+        duration: Some(Duration::from_millis(500)),
+        ..replaying(&server, Mode::Resp, &lines)
+    });
+    assert_eq!((settled(&report), report.measured_s), (20, 0.5));
+}
+
+#[test]
 fn connections_that_end_lose_what_was_in_flight_and_nothing_that_waits() {
     for (pacing, pipeline) in pacings() {
         let (count, store) = (AtomicU64::new(0), Store::default());

@@ -75,6 +75,8 @@ impl Status {
             4 => (Class::Unknown, "DEADLINE_EXCEEDED"),
             5 => (Class::NotDone, "NOT_FOUND"),
             7 => (Class::NotDone, "PERMISSION_DENIED"),
+            // The write that crosses the quota is applied, and told the same as those behind it.
+            8 if text.contains("space exceeded") => (Class::Unknown, "RESOURCE_EXHAUSTED"),
             8 => (Class::NotDone, "RESOURCE_EXHAUSTED"),
             9 => (Class::NotDone, "FAILED_PRECONDITION"),
             11 => (Class::NotDone, "OUT_OF_RANGE"),

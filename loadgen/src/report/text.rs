@@ -3,10 +3,16 @@
 use std::fmt::Write;
 
 use super::{Latency, Report};
+use crate::record::readable;
 
 /// Nanoseconds as milliseconds with three decimals.
 fn ms(nanoseconds: u64) -> String {
     format!("{:.3}", nanoseconds as f64 / 1e6)
+}
+
+/// The same for the latency of a span, which is zero where nothing was answered in it.
+fn latency_ms(nanoseconds: u64) -> String {
+    if nanoseconds == 0 { "-".into() } else { ms(nanoseconds) }
 }
 
 impl Report {
@@ -91,7 +97,7 @@ impl Report {
         for (code, count) in &errors.codes {
             let text = errors.texts.iter().find(|(known, _)| known == code);
             let text = text.map_or(String::new(), |(_, text)| format!(", such as \"{text}\""));
-            writeln!(out, "           {code} {count}{text}")?;
+            writeln!(out, "           {} {count}{text}", readable(code.as_bytes()))?;
         }
         writeln!(
             out,
@@ -164,10 +170,10 @@ impl Report {
                 format!("{:.1} - {:.1} s", stage.start_s, stage.end_s),
                 stage.offered,
                 stage.rate,
-                ms(stage.latency.p50_ns),
-                ms(stage.latency.p99_ns),
-                ms(stage.latency.p999_ns),
-                ms(stage.latency.max_ns),
+                latency_ms(stage.latency.p50_ns),
+                latency_ms(stage.latency.p99_ns),
+                latency_ms(stage.latency.p999_ns),
+                latency_ms(stage.latency.max_ns),
                 stage.failed,
             )?;
         }
@@ -230,10 +236,10 @@ impl Report {
                 format!("{:.2} - {:.2} s", row.start_s, row.end_s),
                 rate(row.offered),
                 rate(Some(row.rate)),
-                ms(row.p50_ns),
-                ms(row.p99_ns),
-                ms(row.p999_ns),
-                ms(row.max_ns),
+                latency_ms(row.p50_ns),
+                latency_ms(row.p99_ns),
+                latency_ms(row.p999_ns),
+                latency_ms(row.max_ns),
                 row.failed,
                 row.phase,
             )?;

@@ -365,7 +365,11 @@ impl<W: Wire> Worker<W> {
                 && now_ns.saturating_sub(connection.owes_since_ns()) > MAP_INTERVAL_NS
         };
         let silent = self.connections.iter().filter(owes_for_long);
-        let silent: BTreeSet<_> = silent.map(|connection| connection.endpoint).collect();
+        let mut silent: BTreeSet<_> = silent.map(|connection| connection.endpoint).collect();
+        // Nor would one that is cut off from the others.
+        for (number, endpoint) in self.endpoints.iter_mut().enumerate() {
+            silent.extend(std::mem::take(&mut endpoint.is_leaderless).then_some(number));
+        }
         if !routes.map_wanted && silent.is_empty() {
             return;
         }

@@ -125,6 +125,7 @@ impl<W: Wire> Worker<W> {
             connection.answers(bytes, now_ns, |flight, answer| {
                 sink.answer(Flight { own_ns: flight.own_ns + unread_ns, ..flight }, answer, now_ns);
             })?;
+            endpoints[connection.endpoint].is_leaderless |= std::mem::take(&mut sink.is_leaderless);
             // An empty host in a redirect means the server that gave it.
             for (_, redirect) in &mut sink.redirected {
                 if redirect.address.host.is_empty() {
@@ -139,8 +140,9 @@ impl<W: Wire> Worker<W> {
         }
     }
 
-    /// Sends what connections have that are marked.
-    pub(super) fn flush_dirty(&mut self, now_ns: u64) {
+    /// Sends what connections have that are marked. Returns whether that has made room for requests
+    /// on one of them, of which no event is going to tell.
+    pub(super) fn flush_dirty(&mut self, now_ns: u64) -> bool {
         let mut dirty = std::mem::take(&mut self.dirty);
         dirty.retain(|&index| match self.connections[index].gather() {
             Ok(has_any) => has_any,
@@ -153,18 +155,24 @@ impl<W: Wire> Worker<W> {
         let mut ring = std::mem::take(&mut self.exchange.ring);
         let sends = together.iter().filter_map(|&index| self.connections[index].first_send());
         let mut outcomes = ring.send(sends);
+        let mut has_made_room = false;
         for &index in &dirty {
+            let was_clogged = self.connections[index].is_clogged();
             match self.connections[index].flush(outcomes.next()) {
                 Ok(sent) => self.sink.record.counts().bytes_sent += sent,
                 Err(broken) => self.lost(index, &broken, now_ns),
             }
+            if was_clogged && self.connections[index].has_room(self.pipeline) {
+                self.has_room(index, self.clock.now_ns());
+                has_made_room = true;
+            }
         }
         drop(outcomes);
         self.exchange.ring = ring;
-        // Nothing is marked meanwhile, and nothing would be forgotten.
         dirty.clear();
         dirty.append(&mut self.dirty);
         self.dirty = dirty;
+        has_made_room
     }
 
     /// A connection may have something to send.

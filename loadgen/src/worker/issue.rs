@@ -35,8 +35,8 @@ impl<W: Wire> Worker<W> {
                 !self.is_stopped() && (next < end || !self.sink.repeated.is_empty())
             }
             Operations::Replayed(replay) => match replay.next_ns() {
-                // As below.
-                Some(due_ns) if replay.is_open() => due_ns < self.times.end_ns,
+                // As below. A pause of the trace is part of the run, also if it lasts to its end.
+                Some(due_ns) if replay.is_open() => due_ns.min(now_ns) < self.times.end_ns,
                 Some(_) => now_ns < self.times.end_ns,
                 None => false,
             },

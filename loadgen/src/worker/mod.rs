@@ -239,6 +239,7 @@ impl<W: Wire> Worker<W> {
             outstanding: 0,
             done: 0,
             redirected: Vec::new(),
+            is_leaderless: false,
             read_to_write: Vec::new(),
             repeated: Vec::new(),
             map_reply: None,
@@ -466,11 +467,11 @@ impl<W: Wire> Worker<W> {
                 self.check(now_ns);
             }
             self.issue(now_ns);
-            self.flush_dirty(now_ns);
+            let has_made_room = self.flush_dirty(now_ns);
             if self.is_finished(now_ns) {
                 return Ok(());
             }
-            self.exchange(self.time_to_wait())?;
+            self.exchange(if has_made_room { Duration::ZERO } else { self.time_to_wait() })?;
         }
     }
 
@@ -680,7 +681,9 @@ impl<W: Wire> Worker<W> {
         let open = self.connections.iter().filter(|c| c.state == State::Open).count();
         self.summary.connections = open as u32;
         // An open loop that has used up its number or its trace has ended before its time.
-        let is_used_up = !matches!(self.options.pacing, Pacing::Closed) && !self.has_operations(0);
+        let at_ns = if self.is_replaying() { self.times.end_ns } else { 0 };
+        let is_used_up =
+            !matches!(self.options.pacing, Pacing::Closed) && !self.has_operations(at_ns);
         self.settle_rest();
         let next = empty_interval(&self.lines);
         let last = self.sink.record.rotate(next, Phase::Drain, now_ns, self.times.measure_ns);

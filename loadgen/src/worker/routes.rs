@@ -39,6 +39,8 @@ pub(super) struct Endpoint {
     pub parked_since_ns: u64,
     /// Whether it serves any slot, as its leader or to readers.
     pub leads: bool,
+    /// Whether it has said that it knows of no leader, since that was last looked at.
+    pub is_leaderless: bool,
 }
 
 impl Endpoint {
@@ -47,6 +49,7 @@ impl Endpoint {
         let socket = address.resolve()?;
         Ok(Endpoint {
             address,
+            is_leaderless: false,
             socket,
             connections: Vec::new(),
             open_connections: 0,

@@ -48,6 +48,8 @@ pub(super) struct Sink {
     pub done: u64,
     /// Operations that were redirected and must go on; at most those outstanding.
     pub redirected: Vec<(Flight, Redirect)>,
+    /// Whether the server whose replies are being taken has said that it knows of no leader.
+    pub is_leaderless: bool,
     /// Operations that have read and are about to write, and writes of what a read has not found;
     /// at most those outstanding.
     pub read_to_write: Vec<Flight>,
@@ -103,6 +105,7 @@ impl Sink {
                 // A read changes nothing, so it can only be not done.
                 let class = if kind.is_read() { Class::NotDone } else { refusal.class };
                 let (code, text) = (refusal.code, refusal.text);
+                self.is_leaderless |= code == "CLUSTERDOWN";
                 self.failed(flight, Failure::Refused { class, code, text });
             }
             _ => self.failed(flight, Failure::Malformed),

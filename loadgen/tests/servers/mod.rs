@@ -296,6 +296,8 @@ pub struct Cluster {
     pub border: Arc<AtomicU64>,
     /// The second server takes requests and says nothing, as one that is stopped.
     pub is_second_silent: Arc<AtomicBool>,
+    /// The second server refuses everything at once, as one of Redis that is cut off.
+    pub is_second_cut_off: Arc<AtomicBool>,
 }
 
 impl Cluster {
@@ -309,12 +311,17 @@ impl Cluster {
         let border = Arc::new(AtomicU64::new(border));
         let stores: Vec<Arc<Store>> = (0..2).map(|_| Arc::default()).collect();
         let is_second_silent = Arc::new(AtomicBool::new(false));
+        let is_second_cut_off = Arc::new(AtomicBool::new(false));
         let mut servers = Vec::new();
         for (index, listener) in listeners.into_iter().enumerate() {
             let (border, addresses) = (Arc::clone(&border), addresses.clone());
             let store = Arc::clone(&stores[index]);
             let is_second_silent = Arc::clone(&is_second_silent);
+            let is_second_cut_off = Arc::clone(&is_second_cut_off);
             let script = move |arguments: &[Vec<u8>]| {
+                if index == 1 && is_second_cut_off.load(Ordering::Relaxed) {
+                    return Act::Say(b"-CLUSTERDOWN The cluster is down\r\n".to_vec());
+                }
                 if index == 1 && is_second_silent.load(Ordering::Relaxed) {
                     return Act::Ignore;
                 }
@@ -331,7 +338,7 @@ impl Cluster {
             };
             servers.push(Server::on(listener, Arc::new(script)));
         }
-        Cluster { servers, stores, border, is_second_silent }
+        Cluster { servers, stores, border, is_second_silent, is_second_cut_off }
     }
 
     pub fn seen(&self) -> [u64; 2] {
