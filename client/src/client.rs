@@ -367,10 +367,11 @@ impl Client {
     /// When a link has been silent for too long. The only server there is gets all the time.
     fn silence_deadline(&self, link: &Link) -> Option<Instant> {
         let servers = match self.options.routing {
-            Routing::Cluster => self.map.servers(),
-            Routing::Direct => &self.options.seeds,
+            // A map names only leaders, of which there may be one.
+            Routing::Cluster => self.map.servers().len().max(self.options.seeds.len()),
+            Routing::Direct => self.options.seeds.len(),
         };
-        let since = link.silent_since().filter(|_| servers.len() > 1)?;
+        let since = link.silent_since().filter(|_| servers > 1)?;
         Some(since + SILENCE_MIN.max(self.options.deadline / 3))
     }
 
@@ -436,9 +437,9 @@ impl Client {
                 let picked = self.picker.pick(&self.map, job.command)?;
                 match &job.latest {
                     // The round robin must not lead a read back to the replica that it has left.
-                    Some(Error::ConnectionLost { address, .. }) if address == picked => {
-                        self.picker.pick(&self.map, job.command).cloned()
-                    }
+                    Some(
+                        Error::ConnectionLost { address, .. } | Error::Connect { address, .. },
+                    ) if address == picked => self.picker.pick(&self.map, job.command).cloned(),
                     _ => Some(picked.clone()),
                 }
             }
@@ -681,9 +682,9 @@ fn verdict(job: &Job<'_>, answer: Answer<'_>, server: &Address) -> Verdict {
                 let address = server.clone();
                 return Verdict::Finished(Err(Error::NotAdmitted { address, text }));
             }
-            let error = Error::Refused { class: refusal.class, text };
-            let harmless = refusal.class == Class::NotDone || job.command.is_read();
-            if refusal.transient && harmless {
+            let class = if job.command.is_read() { Class::NotDone } else { refusal.class };
+            let error = Error::Refused { class, text };
+            if refusal.transient && class == Class::NotDone {
                 Verdict::Again(error)
             } else {
                 Verdict::Finished(Err(error))

@@ -286,8 +286,9 @@ fn transient_refusals_are_repeated_and_others_are_not() {
     client.set(b"k", b"v").expect("done in the end");
     assert_eq!(requests.load(Ordering::Relaxed), 4);
     assert_eq!(client.set(b"oom", b"v").expect_err("full").class(), Class::NotDone);
+    assert_eq!(client.get(b"odd").expect_err("refused").class(), Class::NotDone);
     assert_eq!(client.set(b"odd", b"v").expect_err("strange").class(), Class::Unknown);
-    assert_eq!(requests.load(Ordering::Relaxed), 6);
+    assert_eq!(requests.load(Ordering::Relaxed), 7);
 }
 
 #[test]
