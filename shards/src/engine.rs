@@ -447,6 +447,9 @@ impl Core {
         holder: Option<&Bytes>,
         outputs: &mut Outputs,
     ) {
+        if from.node == self.own.node {
+            self.siblings.note_heard(from.core);
+        }
         let mut warming = Warming::new(self, frames::shards_of(bytes));
         for message in Messages::new(bytes) {
             warming.advance(self);

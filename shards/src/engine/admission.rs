@@ -484,7 +484,6 @@ impl Admission {
         self.counts.refused += u64::from(leader.is_some());
         let status = match leader {
             Some(_) => Status::Overloaded,
-            None if request.is_read => Status::ReadTimeout,
             None => Status::NoLeader,
         };
         self.pop(line, shard).map(|first| (first, Err(status)))
@@ -505,7 +504,11 @@ impl Core {
         deadline: Nanos,
         outputs: &mut Outputs,
     ) -> bool {
-        let has_replica = || self.config.placement.rank(request.shard, self.own.node).is_some();
+        let has_replica = || {
+            let home = || self.outbox.home(request.shard, self.own.node).core;
+            self.config.placement.rank(request.shard, self.own.node).is_some()
+                && !self.siblings.is_silent(home())
+        };
         let mut as_routed = *request;
         match request.read_from {
             ReadFrom::Leader => {}

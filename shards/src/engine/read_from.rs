@@ -40,6 +40,7 @@ impl Core {
         } else {
             let leader = self.router.view(shard).leader;
             let is_of_use = match read_from {
+                _ if self.siblings.is_silent(home.core) => false,
                 ReadFrom::Leader => false,
                 // A leader next door gets it on the usual way, which keeps order.
                 ReadFrom::Replica => leader.is_some_and(|leader| leader != self.own.node),
@@ -97,6 +98,14 @@ impl Core {
             return;
         };
         self.leave_to_leader(shard, &recalled, outputs);
+    }
+
+    /// Lets leaders answer the reads that siblings have not answered in half of their time.
+    pub(super) fn recall_unanswered(&mut self, now: Now, outputs: &mut Outputs) {
+        let deadline = Nanos(now.monotonic.0 + self.config.request_deadline.0 / 2);
+        for (shard, reads) in self.siblings.take_unanswered(deadline) {
+            self.leave_to_leader(shard, &reads, outputs);
+        }
     }
 
     fn leave_to_leader(&mut self, shard: ShardId, batch: &ReadBatch, outputs: &mut Outputs) {

@@ -766,9 +766,8 @@ impl Router {
                 let waits_on = parked.deadline > now;
                 if !waits_on {
                     room.release(shard, parked.command.len());
-                    let status =
-                        if parked.is_read { Status::ReadTimeout } else { Status::NoLeader };
-                    verdicts.push((parked.token, status));
+                    // Reads too: it is this that makes cluster clients look for another node.
+                    verdicts.push((parked.token, Status::NoLeader));
                 }
                 waits_on
             });

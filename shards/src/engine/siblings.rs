@@ -4,15 +4,19 @@
 //! have none. What the sibling cannot answer goes to the leader, like what is recalled because a
 //! write of its connection follows. A batch has a number apart from those of requests to leaders,
 //! so that its answers are told apart, and so that giving back one of them bars no other batch.
+//!
+//! A sibling whose log has failed says nothing, not even that. So a read that is not answered in
+//! half of its time goes to the leader as well, and so do all others for that sibling until it is
+//! heard again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::frames::{RequestFlags, RequestsHeader};
 use super::outbox::Outbox;
 use super::reads::ReadBatch;
 use super::{Origin, Parcel};
 use crate::contract::Lane;
-use crate::ids::{Address, Nanos, ShardId};
+use crate::ids::{Address, CoreIndex, Nanos, ShardId};
 use crate::reply::{Status, Token};
 use crate::request::ReadFrom;
 
@@ -90,6 +94,8 @@ pub struct SiblingReads {
     /// Whose reads of which shard were recalled last, unless any read has come since. The writes of
     /// a pipeline would each look at all that wait.
     recalled: Option<(ShardId, u32)>,
+    /// Siblings that were not heard since they have left a read unanswered.
+    silent: BTreeSet<CoreIndex>,
     next_batch: u64,
     held_bytes: usize,
     held_bytes_max: usize,
@@ -103,6 +109,7 @@ impl SiblingReads {
             batches: BTreeMap::new(),
             filling: BTreeMap::new(),
             recalled: None,
+            silent: BTreeSet::new(),
             next_batch: first_batch >> 2,
             held_bytes: 0,
             held_bytes_max,
@@ -201,6 +208,34 @@ impl SiblingReads {
             self.forget_what_is_over();
         }
         recalled
+    }
+
+    /// Takes back the reads with a `deadline` up to this one. Their siblings count as silent.
+    pub fn take_unanswered(&mut self, deadline: Nanos) -> Vec<(ShardId, ReadBatch)> {
+        let mut unanswered = Vec::new();
+        for batch in self.batches.values_mut() {
+            let mut reads = ReadBatch::default();
+            batch.close_if(
+                |item| item.deadline <= deadline,
+                |batch, ordinal| reads.push(&parcel_of(batch, ordinal)),
+            );
+            if !reads.is_empty() {
+                self.silent.insert(batch.to.core);
+                unanswered.push((batch.shard, reads));
+            }
+        }
+        self.forget_what_is_over();
+        unanswered
+    }
+
+    /// Whether it is of no use to ask this sibling.
+    pub fn is_silent(&self, sibling: CoreIndex) -> bool {
+        self.silent.contains(&sibling)
+    }
+
+    /// This sibling has said something.
+    pub fn note_heard(&mut self, sibling: CoreIndex) {
+        self.silent.remove(&sibling);
     }
 
     /// Ends what has waited past its deadline.

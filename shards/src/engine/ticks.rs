@@ -86,6 +86,7 @@ impl Core {
         self.router.expire(now.monotonic, &mut self.verdicts);
         self.siblings.expire(now.monotonic, &mut self.verdicts);
         self.deliver_verdicts(outputs);
+        self.recall_unanswered(now, outputs);
         self.router.stir_all();
         self.admission.tick(now.monotonic);
         if self.ticks.is_multiple_of(ANNOUNCE_TICKS) {

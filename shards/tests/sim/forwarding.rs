@@ -1,11 +1,15 @@
 //! Requests that a core passes on find their leader, however that has come to be another one.
 
 use history::register::Input;
+use shards::command::{Command, Operation};
 use shards::contract::{AdminCommand, Durability};
 use shards::ids::{Address, CoreIndex, Index, NodeId};
+use shards::reply::{Class, Status, Token};
+use shards::request::{ReadFrom, RequestBatch};
 
 use crate::options::{MICRO, MILLI, Options, SECOND};
 use crate::scenarios::{SHARD, Stage, at, quiet, set};
+use crate::workload::OUTSIDERS;
 use crate::world::{Loss, Mail};
 
 /// Whom each core of a node with two takes for the leader.
@@ -163,6 +167,64 @@ fn the_siblings_of_a_core_whose_disk_has_failed_find_the_next_leader() {
     stage.pass(3 * SECOND).expect("no violation");
     assert!(stage.leads(2));
     assert_eq!(believed(&stage, 1)[1], Some(NodeId(2)));
+}
+
+/// Asks the second core of a node, which has no replica, for a read that a replica may answer.
+fn ask_beside_replica(stage: &mut Stage, node: u16, from: ReadFrom) {
+    let mut batch = RequestBatch::default();
+    let token = Token { connection: OUTSIDERS, sequence: 0, part: 0 };
+    let command = Command { key: b"other", operation: Operation::Get { peek: true } };
+    batch.push_read(SHARD, token, false, from, &command);
+    stage.world.mail(Address { core: CoreIndex(1), ..at(node) }, None, Mail::Requests(batch));
+}
+
+/// Whether that is answered as asked within so many nanoseconds.
+fn is_read_within(stage: &mut Stage, span: u64) -> bool {
+    let has_reply = |stage: &Stage| !stage.world.workload.for_outsiders.is_empty();
+    stage.pass_until(span, has_reply).expect("no violation");
+    let reply = stage.world.workload.for_outsiders.pop();
+    reply.is_some_and(|reply| reply.status.class() == Class::Done)
+}
+
+#[test]
+fn reads_for_the_replica_of_a_core_whose_disk_has_failed_go_to_the_leader() {
+    for from in [ReadFrom::Replica, ReadFrom::Stale] {
+        let options = Options { cores: vec![2; 3], durability: Durability::Fsync, ..quiet() };
+        let mut stage = Stage::settled(options).expect("settled");
+        stage.world.seat_mut(at(3)).expect("it runs").disk_fails = true;
+        stage.ask_anew(1, set("fails", None));
+        stage.pass(3 * SECOND).expect("no violation");
+        // Only the first one has to find out.
+        for span in [5 * SECOND, 20 * MILLI, 20 * MILLI] {
+            ask_beside_replica(&mut stage, 3, from);
+            assert!(is_read_within(&mut stage, span), "{from:?}, {span} ns");
+        }
+    }
+}
+
+#[test]
+fn a_sibling_that_was_silent_is_asked_again_once_it_is_heard() {
+    let mut stage = Stage::settled(Options { cores: vec![2; 3], ..quiet() }).expect("settled");
+    stage.world.freeze(at(3), 60 * SECOND);
+    ask_beside_replica(&mut stage, 3, ReadFrom::Stale);
+    assert!(is_read_within(&mut stage, 5 * SECOND));
+    stage.world.thaw();
+    stage.pass(SECOND).expect("no violation");
+    stage.block(&[3], &[1, 2]);
+    ask_beside_replica(&mut stage, 3, ReadFrom::Stale);
+    assert!(is_read_within(&mut stage, 20 * MILLI));
+}
+
+#[test]
+fn a_read_on_a_node_that_is_left_alone_is_told_that_there_is_no_leader() {
+    let mut stage = Stage::settled(Options { cores: vec![2; 3], ..quiet() }).expect("settled");
+    (1..=2).for_each(|node| stage.world.crash(NodeId(node), Loss::Everything));
+    stage.world.checkers.forget();
+    stage.pass(5 * SECOND).expect("no violation");
+    ask_beside_replica(&mut stage, 3, ReadFrom::Leader);
+    stage.pass(5 * SECOND).expect("no violation");
+    let reply = stage.world.workload.for_outsiders.pop();
+    assert_eq!(reply.map(|reply| reply.status), Some(Status::NoLeader));
 }
 
 /// A leader refuses a batch while an older one that it has refused is under way. Node 3 always has
