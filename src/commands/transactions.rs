@@ -55,8 +55,35 @@ pub struct Transaction {
     queued_count: usize,
     /// Whether something was asked that could not be queued. Then nothing is carried out.
     is_flawed: bool,
+    /// The slots of the keys of WATCHes that have failed. Some libraries do not look at the reply.
+    unwatched_slots: BTreeSet<u16>,
+    /// Whether one of those would fail again.
+    is_unwatchable: bool,
     /// Whether a script is among the requests, or what runs as one.
     has_scripts: bool,
+}
+
+impl Transaction {
+    /// Whether it would be carried out without a guard that its client has asked for. Who was told
+    /// an error may instead have left the connection to a caller with other keys, who watches none.
+    fn is_unguarded(&self) -> bool {
+        let is_unwatched = |key: &Vec<u8>| self.unwatched_slots.contains(&slot::slot_of(key));
+        !self.unwatched_slots.is_empty()
+            && (self.watched_count > 0 || queued_keys(&self.queued).iter().any(is_unwatched))
+    }
+}
+
+/// The keys that queued requests name.
+fn queued_keys(mut requests: &[u8]) -> BTreeSet<Vec<u8>> {
+    let (mut parser, mut keys) = (RequestParser::default(), BTreeSet::new());
+    while let Ok(Parsed::Request { consumed }) = parser.parse(requests, usize::MAX) {
+        // Some have none.
+        if let Ok((_, named)) = describe::keys_of(parser.arguments(requests)) {
+            keys.extend(named.into_iter().map(<[u8]>::to_vec));
+        }
+        requests = &requests[consumed..];
+    }
+    keys
 }
 
 /// Bytes of the requests that a connection may queue.
@@ -222,7 +249,7 @@ fn may_queue(
             scripts::shard_of(execution, &keys.collect::<Vec<_>>()).is_some()
         }
         true => keys.all(|key| execution.check_key(key)),
-        false => claim(execution, keys).is_some(),
+        false => claim(execution, keys).is_ok(),
     };
     if is_sound && runs_as_script(spec) {
         execution.connection.transaction.get_or_insert_default().has_scripts = true;
@@ -231,29 +258,38 @@ fn may_queue(
 }
 
 /// The shard of `keys`, if they can all belong to the transaction: its slot is theirs from now on.
-/// `None` if they cannot, after an error was answered.
+/// If they cannot, an error was answered.
 fn claim<'k>(
     execution: &mut Execution<'_, '_>,
     keys: impl Iterator<Item = &'k [u8]>,
-) -> Option<ShardId> {
+) -> Result<ShardId, Unclaimed> {
     let mut slot = execution.connection.transaction.as_ref().and_then(|open| open.slot);
     for key in keys {
         if !execution.check_key(key) {
-            return None;
+            return Err(Unclaimed::Unfit);
         }
         let other = slot::slot_of(key);
         if *slot.get_or_insert(other) != other {
             execution.error(errors::CROSS_SLOT);
-            return None;
+            return Err(Unclaimed::Unfit);
         }
     }
-    let Some(slot) = slot else { return Some(ShardId(0)) };
+    let Some(slot) = slot else { return Ok(ShardId(0)) };
     let shard = execution.context.cluster.shard_of_slot(slot);
     if !execution.check_ownership(slot, shard) {
-        return None;
+        return Err(Unclaimed::Moved);
     }
     execution.connection.transaction.get_or_insert_default().slot = Some(slot);
-    Some(shard)
+    Ok(shard)
+}
+
+/// Why keys cannot belong to a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Unclaimed {
+    /// They could not on any connection.
+    Unfit,
+    /// Another core leads their shard.
+    Moved,
 }
 
 /// EXEC
@@ -261,7 +297,9 @@ pub(super) fn execute(execution: &mut Execution<'_, '_>, _: Arguments<'_>) {
     let Some(transaction) = end(execution) else {
         return execution.error("ERR EXEC without MULTI");
     };
-    if transaction.is_flawed {
+    let is_unguarded = transaction.is_unguarded();
+    // A nil would have it try again for ever.
+    if transaction.is_flawed || (is_unguarded && transaction.is_unwatchable) {
         return execution.error("EXECABORT Transaction discarded because of previous errors.");
     }
     let slot = transaction.slot.unwrap_or(0);
@@ -269,7 +307,7 @@ pub(super) fn execute(execution: &mut Execution<'_, '_>, _: Arguments<'_>) {
     if transaction.slot.is_some() && !execution.check_ownership(slot, shard) {
         return;
     }
-    if transaction.absent.was_found() {
+    if is_unguarded || transaction.absent.was_found() {
         return execution.answer(encode::nil_array);
     }
     if transaction.has_scripts {
@@ -281,19 +319,11 @@ pub(super) fn execute(execution: &mut Execution<'_, '_>, _: Arguments<'_>) {
 /// Carries out a transaction in which there are scripts.
 fn run_as_script(execution: &mut Execution<'_, '_>, transaction: Transaction) {
     let Transaction { queued, queued_count, expectations, .. } = transaction;
-    let mut keys = BTreeSet::new();
+    let mut keys = queued_keys(&queued);
     let mut watched = &expectations[..];
     while let Ok((key, length)) = Command::key(watched) {
         keys.insert(key.to_vec());
         watched = &watched[length..];
-    }
-    let (mut parser, mut requests) = (RequestParser::default(), &queued[..]);
-    while let Ok(Parsed::Request { consumed }) = parser.parse(requests, usize::MAX) {
-        // Some have none.
-        if let Ok((_, named)) = describe::keys_of(parser.arguments(requests)) {
-            keys.extend(named.into_iter().map(<[u8]>::to_vec));
-        }
-        requests = &requests[consumed..];
     }
     let keys: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
     let program = Program::Transaction { count: queued_count, expectations };
@@ -317,12 +347,25 @@ pub(super) fn watch(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>)
     let watched = execution.connection.transaction.as_ref();
     let (count, bytes) =
         watched.map_or((0, 0), |open| (open.watched_count, open.expectations.len()));
-    if count + keys.len() > TRANSACTION_COMMANDS_MAX
+    let claimed = if count + keys.len() > TRANSACTION_COMMANDS_MAX
         || bytes + execution.request.len() > TRANSACTION_BYTES_MAX
     {
-        return execution.error(errors::TRANSACTION_TOO_LARGE);
-    }
-    let Some(shard) = claim(execution, keys.iter()) else { return };
+        execution.error(errors::TRANSACTION_TOO_LARGE);
+        Err(Unclaimed::Unfit)
+    } else {
+        claim(execution, keys.iter())
+    };
+    let shard = match claimed {
+        Ok(shard) => shard,
+        // Its client goes elsewhere, and leaves this connection to the next caller.
+        Err(Unclaimed::Moved) => return,
+        Err(Unclaimed::Unfit) => {
+            let transaction = execution.connection.transaction.get_or_insert_default();
+            transaction.unwatched_slots.extend(keys.iter().map(slot::slot_of));
+            transaction.is_unwatchable = true;
+            return;
+        }
+    };
     let context = execution.reply_context(Shape::Ok);
     let replies = &mut execution.connection.replies;
     let sequence = replies.open(context);
@@ -379,6 +422,10 @@ impl Errand for Watch {
                     transaction.absent.add(key);
                 }
             }
+        } else {
+            transaction.unwatched_slots.extend(transaction.slot);
+            // Who was told an error sends no UNWATCH, and may watch keys of another slot next.
+            transaction.slot.take_if(|_| transaction.watched_count == 0);
         }
         let reply = Reply::bare(Token::default(), status);
         connection.replies.finish(self.sequence, &reply, None, context.buffers);

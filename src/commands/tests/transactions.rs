@@ -169,11 +169,33 @@ fn a_transaction_fails_if_a_watched_key_has_changed() {
     let output = text(&output);
     let watched = "+OK\r\n:10\r\n+OK\r\n-ERR WATCH inside MULTI is not allowed\r\n+QUEUED\r\n_\r\n";
     assert!(output.ends_with(&format!("{watched}+OK\r\n+QUEUED\r\n*1\r\n:11\r\n")), "{output}");
-    // Who could not look at a key watches nothing, and is told so.
-    rig.fail_with(Some(Status::NoLeader));
-    dialogue(&mut rig, &[("WATCH k", "-CLUSTERDOWN_Hash_slot_not_served")]);
-    dialogue(&mut rig, &[("MULTI", "+OK"), ("INCR k", "+QUEUED")]);
-    dialogue(&mut rig, &[("EXEC", "-CLUSTERDOWN_Hash_slot_not_served")]);
+}
+
+#[test]
+fn a_transaction_is_not_carried_out_behind_a_watch_that_has_failed() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    let execute = |rig: &mut Rig, outcome: &str| {
+        dialogue(rig, &[("MULTI", "+OK"), ("INCR k", "+QUEUED"), ("EXEC", outcome)]);
+    };
+    let refuse_watch = |rig: &mut Rig, command: &str| {
+        rig.fail_with(Some(Status::Overloaded));
+        dialogue(rig, &[(command, "-TRYAGAIN_overloaded")]);
+        rig.fail_with(None);
+    };
+    refuse_watch(&mut rig, "WATCH k");
+    execute(&mut rig, "*-1");
+    execute(&mut rig, "*1 :1");
+
+    rig.command("WATCH k");
+    assert!(rig.command("WATCH other").starts_with("-CROSSSLOT"));
+    execute(&mut rig, DISCARDED);
+
+    refuse_watch(&mut rig, "WATCH other");
+    dialogue(&mut rig, &[("WATCH k", "+OK"), ("UNWATCH", "+OK")]);
+    execute(&mut rig, "*1 :2");
+    // The next caller that gets the connection has nothing to do with it.
+    refuse_watch(&mut rig, "WATCH other");
+    execute(&mut rig, "*1 :3");
 }
 
 #[test]
