@@ -28,6 +28,19 @@ use crate::config::Advertise;
 /// Looks in a row, one a second, without a link to a node until clients are told that it is down.
 /// Some forget such a node for a minute: one whose links only start anew must not be among them.
 const UNLINKED_LOOKS_MIN: u8 = 3;
+/// After so many, nobody waits for the node any more. A restart mostly takes less.
+const GIVEN_UP_LOOKS_MIN: u8 = 10;
+
+/// How a node seems from this core.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Health {
+    /// It has a link to it, or had one a moment ago.
+    Linked,
+    /// It has none, and none to a majority: this may be the node that is cut off.
+    Suspected,
+    /// It has none, but links to a majority.
+    Down,
+}
 
 /// The ports that all nodes of a cluster share; see DESIGN §10.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -185,10 +198,25 @@ impl ClusterMap {
         }
     }
 
-    /// Whether `node` has been without a link for so long that it is taken to be down.
-    pub fn is_down(&self, node: NodeId) -> bool {
-        let looks = self.position(node).map_or(0, |position| self.unlinked_looks[position]);
-        looks >= UNLINKED_LOOKS_MIN
+    /// What clients are told of `node`.
+    pub fn health(&self, node: NodeId) -> Health {
+        if self.looks_without(node) < UNLINKED_LOOKS_MIN {
+            return Health::Linked;
+        }
+        let linked = self.unlinked_looks.iter().filter(|&&looks| looks == 0).count();
+        if 2 * linked > self.unlinked_looks.len() { Health::Down } else { Health::Suspected }
+    }
+
+    /// Whether this core has long had no links to a majority of the nodes of `shard`. Whether it is
+    /// served all the same, as after a recovery or through its leader, only a request shows.
+    pub fn lacks_majority(&self, shard: ShardId) -> bool {
+        let is_given_up = |node: &NodeId| self.looks_without(*node) >= GIVEN_UP_LOOKS_MIN;
+        let placement = &self.layout.placement;
+        2 * placement.replicas(shard).filter(is_given_up).count() >= placement.replication()
+    }
+
+    fn looks_without(&self, node: NodeId) -> u8 {
+        self.position(node).map_or(0, |position| self.unlinked_looks[position])
     }
 
     /// Notes how many cores `node` has. Unknown nodes are ignored.

@@ -13,7 +13,7 @@ use proto::resp::{Version, encode};
 use proto::slot::{self, SLOTS};
 use shards::request::ReadFrom;
 
-use crate::cluster_map::{ClusterMap, Description, Member};
+use crate::cluster_map::{ClusterMap, Description, Health, Member};
 use crate::commands::{Execution, errors};
 
 /// ASKING: shards do not move slot by slot, so there is nothing to ask for.
@@ -173,7 +173,7 @@ fn shard_member(
     encode::bulk(out, b"replication-offset");
     encode::integer(out, 0);
     encode::bulk(out, b"health");
-    let health = if cluster.is_down(member.node) { "fail" } else { "online" };
+    let health = if cluster.health(member.node) == Health::Down { "fail" } else { "online" };
     encode::bulk(out, health.as_bytes());
 }
 
@@ -193,10 +193,11 @@ fn describe_nodes(cluster: &ClusterMap, wall_ms: u64) -> String {
     for member in cluster.members() {
         let (host, port) = cluster.advertised_address(member);
         let is_myself = member == cluster.myself();
-        let (flags, heard_ms, link) = match cluster.is_down(member.node) {
+        let (flags, heard_ms, link) = match cluster.health(member.node) {
             _ if is_myself => ("myself,master", 0, "connected"),
-            false => ("master", wall_ms, "connected"),
-            true => ("master,fail", 0, "disconnected"),
+            Health::Linked => ("master", wall_ms, "connected"),
+            Health::Suspected => ("master,fail?", 0, "disconnected"),
+            Health::Down => ("master,fail", 0, "disconnected"),
         };
         // Writing to a string cannot fail.
         let _ = write!(

@@ -127,6 +127,10 @@ struct Taker {
     is_time: bool,
     /// Whether the connection is about to end.
     is_ending: bool,
+    /// Whether it asks its keys to see if they can be reached at all, before it lines up again.
+    is_in_doubt: bool,
+    /// Why one of them cannot.
+    failure: Option<Status>,
     /// The key that it was last offered. It is not in that line any more.
     offered: Option<usize>,
     counted: Option<Counted>,
@@ -151,6 +155,7 @@ impl Errand for Taker {
         connection: &mut Connection,
         context: &mut SessionContext<'_>,
     ) -> Option<usize> {
+        let is_lost = |(_, shard): &(_, ShardId)| context.cluster.lacks_majority(*shard);
         match self.phase {
             Phase::SetBack => self.phase = Phase::Waiting,
             Phase::Unseen(from) if from + 1 < self.keys.len() || connection.has_waited => {
@@ -166,6 +171,13 @@ impl Errand for Taker {
                     true => encode::error(out, errors::UNBLOCKED.as_bytes()),
                     false => encode::nil_array(out, version),
                 });
+            }
+            // Behind a partition others may have what he waits for, and he would never hear of it.
+            Phase::Waiting
+                if self.is_time && !self.is_in_doubt && self.keys.iter().any(is_lost) =>
+            {
+                self.is_in_doubt = true;
+                self.look(0, connection, context);
             }
             Phase::Waiting if self.is_time => self.line_up(connection.id(), context),
             Phase::Looking(..) | Phase::Taking(_) | Phase::Waiting | Phase::Answered => {}
@@ -193,6 +205,13 @@ impl Errand for Taker {
                 replies.settle(*shard, false);
                 let has_something = !matches!(reply.status, Status::NotFound);
                 let first = first.into_iter().chain(has_something.then_some(place)).min();
+                if self.is_in_doubt && reply.status.class() == Class::NotDone {
+                    self.failure = Some(reply.status);
+                }
+                if let Some(status) = self.failure.filter(|_| unanswered == 1) {
+                    let text = errors::of_status(status).as_bytes();
+                    return self.finish(replies, buffers, |out| encode::error(out, text));
+                }
                 self.phase = match first {
                     _ if unanswered > 1 => Phase::Looking(unanswered - 1, first),
                     // If it could not be read, taking from it says why.
@@ -218,8 +237,8 @@ impl Errand for Taker {
     fn needs_client(&self) -> bool {
         // A client that has sent all that it wants is not gone, but who waits for long must be
         // there. Where the node stops, the input ends by our own doing.
-        let is_offered = self.offered.is_some() && matches!(self.phase, Phase::Found(_));
-        !self.is_ending && (is_offered || self.phase == Phase::Waiting)
+        let takes_next = matches!(self.phase, Phase::Found(_) | Phase::Unseen(_));
+        !self.is_ending && (takes_next && self.counted.is_some() || self.phase == Phase::Waiting)
     }
 
     fn offer(&mut self, part: u32) -> bool {
@@ -346,7 +365,7 @@ impl Taker {
         self.counted.get_or_insert_with(|| context.waiting.clients.add());
         let waits = self.waits(connection, false);
         context.waiting.asked.extend(waits);
-        (self.is_time, self.offered) = (false, None);
+        (self.is_time, self.is_in_doubt, self.offered) = (false, false, None);
         self.renewal = Nanos(context.now.monotonic.0 + RENEWAL.as_nanos() as u64);
     }
 
@@ -599,6 +618,8 @@ impl Execution<'_, '_> {
             renewal: Nanos(0),
             is_time: false,
             is_ending: false,
+            is_in_doubt: false,
+            failure: None,
             offered: None,
             counted: None,
         }));

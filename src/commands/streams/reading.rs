@@ -139,7 +139,8 @@ struct Reader {
     version: Version,
     reading: Reading,
     streams: Vec<Stream>,
-    failure: Option<String>,
+    /// What a stream has failed with, and its place.
+    failure: Option<(Status, usize)>,
     phase: Phase,
     /// Streams that were asked or left out since the beginning, or since it waited last.
     passed: usize,
@@ -154,6 +155,8 @@ struct Reader {
     /// Whether that time has come, or the end of its patience.
     is_time: bool,
     is_ending: bool,
+    /// Whether its core may be cut off from a stream, and would hear of no next leader.
+    is_in_doubt: bool,
     counted: Option<Counted>,
 }
 
@@ -176,6 +179,10 @@ impl Errand for Reader {
         connection: &mut Connection,
         context: &mut SessionContext<'_>,
     ) -> Option<usize> {
+        if self.phase == Phase::Waiting {
+            let is_lost = |stream: &Stream| context.cluster.lacks_majority(stream.shard);
+            self.is_in_doubt = self.streams.iter().any(is_lost);
+        }
         match self.phase {
             Phase::Unseen => self.look(connection, context),
             Phase::Begun => self.ask(connection, context),
@@ -315,12 +322,18 @@ impl Reader {
         let mut encoded = Vec::new();
         call(Action::Unread).encode(&mut encoded);
         push_element(&mut encoded, group);
+        // A replica that is read as it is may miss what is there, and even the group.
+        let former = connection.replies.read_from();
+        if former == ReadFrom::Stale {
+            connection.replies.set_read_from(ReadFrom::Replica);
+        }
         for (stream, part) in self.streams.iter().zip(0..) {
             let operation = Operation::Ask { call: &encoded, peek: true };
             let command = Command { key: &stream.key, operation };
             let place = (self.sequence, part);
             connection.replies.send(place, stream.shard, &command, context.requests);
         }
+        connection.replies.set_read_from(former);
         self.phase = Phase::Looking(self.streams.len());
     }
 
@@ -346,13 +359,13 @@ impl Reader {
 
     /// A stream could not be read. Whoever waits anyway waits for the next leader as well.
     fn note_failure(&mut self, place: usize, status: Status) {
-        if status.class() == Class::NotDone && self.counted.is_some() {
+        if status.class() == Class::NotDone && self.counted.is_some() && !self.is_in_doubt {
             return;
         }
-        self.failure = Some(match status {
-            Status::NotFound => self.reading.missing(&self.streams[place].key),
-            status => errors::of_status(status).to_owned(),
-        });
+        // Nothing may say *not done* where one of them may have delivered.
+        if self.failure.is_none_or(|(earlier, _)| earlier.class() != Class::Unknown) {
+            self.failure = Some((status, place));
+        }
     }
 
     fn answer(&mut self, replies: &mut ReplyQueue, buffers: &mut BufferPool) {
@@ -362,14 +375,19 @@ impl Reader {
             .iter_mut()
             .filter_map(|stream| Some((stream.key.clone(), stream.found.take()?)))
             .collect();
-        // What was delivered is told, whatever has become of the others.
-        if found.is_empty() {
-            return match self.failure.take() {
-                Some(text) => {
-                    self.finish(replies, buffers, |out| encode::error(out, text.as_bytes()))
-                }
-                None => self.wait(replies, buffers),
+        // What was delivered is told, whatever has become of the others. Otherwise a stream that
+        // could not be read must not seem to have nothing.
+        let has_delivered =
+            self.reading.consumer.is_some() && found.iter().any(|(_, found)| !found.is_empty());
+        if let Some((status, place)) = self.failure.filter(|_| !has_delivered) {
+            let text = match status {
+                Status::NotFound => self.reading.missing(&self.streams[place].key),
+                status => errors::of_status(status).to_owned(),
             };
+            return self.finish(replies, buffers, |out| encode::error(out, text.as_bytes()));
+        }
+        if found.is_empty() {
+            return self.wait(replies, buffers);
         }
         self.finish(replies, buffers, |out| {
             render(found.iter().map(|(key, found)| (&key[..], &found[..])), version, out);
@@ -587,13 +605,11 @@ fn begin(
     let context = execution.reply_context(Shape::Value);
     let sequence = execution.connection.replies.open(context);
     let cluster = execution.context.cluster;
-    // A look at a replica as it is may miss what is there, and even the group.
-    let is_stale = execution.connection.replies.read_from() == ReadFrom::Stale;
-    let expects_nothing = execution.connection.has_waited && !is_stale;
+    let expects_nothing = execution.connection.has_waited;
     let looks = reading.consumer.is_some() && (wanted.len() > 1 || expects_nothing);
     let stream = |(key, wanted): (&[u8], Wanted)| {
         let shard = cluster.shard_of_key(key);
-        let is_promising = !looks || is_stale || wanted != Wanted::Undelivered;
+        let is_promising = !looks || wanted != Wanted::Undelivered;
         Stream { key: key.to_vec(), shard, wanted, is_promising, found: None }
     };
     let streams = keys.iter().zip(wanted).map(stream).collect();
@@ -613,6 +629,7 @@ fn begin(
         renewal: Nanos(0),
         is_time: false,
         is_ending: false,
+        is_in_doubt: false,
         counted: None,
     }));
 }

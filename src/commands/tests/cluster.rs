@@ -201,6 +201,15 @@ fn a_node_that_stays_without_a_link_is_marked_as_failed() {
 }
 
 #[test]
+fn a_node_that_is_cut_off_does_not_call_the_others_failed() {
+    let mut rig = Rig::new(PortKind::Core);
+    [2, 3].repeat(3).into_iter().for_each(|node| rig.cluster.note_link(NodeId(node), false));
+    let nodes = rig.command("CLUSTER NODES");
+    assert_eq!((nodes.matches("fail? ").count(), nodes.matches("fail ").count()), (4, 0));
+    assert!(!rig.command("CLUSTER SHARDS").contains("fail"));
+}
+
+#[test]
 fn shards_lists_every_shard_with_its_replicas() {
     let mut rig = Rig::new(PortKind::Core);
     rig.cluster.set_leader(ShardId(0), LeaderView { term: Term(3), leader: Some(NodeId(3)) });

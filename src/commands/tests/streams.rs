@@ -1,7 +1,8 @@
 //! Commands that wait for entries of a stream. What streams answer is compared with redis-server in
 //! `tests/conformance`.
 
-use shards::reply::Status;
+use shards::reply::{Reply, Status};
+use shards::request::ReadFrom;
 
 use crate::session::PortKind;
 use crate::session::tests::Rig;
@@ -125,4 +126,46 @@ fn a_consumer_that_polls_an_empty_stream_writes_only_the_first_time() {
     }
     rig.command("XADD s0 1-1 f v");
     assert!(rig.command("XREADGROUP GROUP g c BLOCK 10000 STREAMS s0 >").contains("1-1"));
+}
+
+#[test]
+fn a_stream_that_may_have_delivered_is_not_hidden_by_one_that_has_not() {
+    for statuses in [[Status::LinkLost, Status::NoLeader], [Status::NoLeader, Status::LinkLost]] {
+        let (mut rig, _) = twenty_streams();
+        (0..2).for_each(|number| drop(rig.command(&format!("XADD s{number} 1-1 f v"))));
+        rig.feed(b"XREADGROUP GROUP g c STREAMS s0 s1 > >\r\n");
+        rig.answer();
+        rig.feed(b"");
+        let tokens: Vec<_> = rig.requests.requests().iter().map(|asked| asked.token).collect();
+        rig.requests.clear();
+        for (token, status) in tokens.into_iter().zip(statuses) {
+            rig.reply(Reply::bare(token, status), None);
+        }
+        assert!(rig.exchange(b"").starts_with(b"-UNKNOWN"), "{statuses:?}");
+    }
+}
+
+#[test]
+fn a_stream_that_cannot_be_read_does_not_seem_empty_unless_another_has_delivered() {
+    let (mut rig, _) = twenty_streams();
+    (0..2).for_each(|number| drop(rig.command(&format!("XADD s{number} 1-1 f v"))));
+    let failure = Some((b"s0".to_vec(), Status::Overloaded));
+    for (ids, begins) in [("0 0", &b"-TRYAGAIN"[..]), ("> >", b"*1\r\n")] {
+        rig.engine.key_failure = None;
+        rig.feed(format!("XREADGROUP GROUP g c STREAMS s0 s1 {ids}\r\n").as_bytes());
+        rig.answer();
+        rig.engine.key_failure.clone_from(&failure);
+        assert!(rig.exchange(b"").starts_with(begins), "{ids}");
+    }
+    assert!(rig.command("XREAD STREAMS s0 s1 0 0").starts_with("-TRYAGAIN"));
+}
+
+#[test]
+fn a_consumer_does_not_look_for_its_groups_in_a_replica_as_it_is() {
+    let (mut rig, streams) = twenty_streams();
+    rig.command("READONLY STALE");
+    rig.command(&format!("XREADGROUP GROUP g c {streams}"));
+    rig.command("XLEN s0");
+    let stale = rig.sent.iter().filter(|request| request.read_from == ReadFrom::Stale);
+    assert_eq!((rig.sent.len(), stale.count()), (21, 1));
 }

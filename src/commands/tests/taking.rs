@@ -2,7 +2,8 @@
 
 use proto::resp::encode;
 use shards::contract::Durability;
-use shards::reply::Status;
+use shards::ids::NodeId;
+use shards::reply::{Reply, Status};
 use shards::request::ReadFrom;
 
 use super::dialogue;
@@ -150,6 +151,44 @@ fn who_cannot_take_what_he_is_offered_for_want_of_a_leader_waits_on() {
     assert!(rig.session.wants_input(), "or nothing would wake its task, which has no timer");
     assert_eq!(text(&rig.exchange(b"")), "");
     assert!(rig.waiting.asked.last().is_some_and(|wait| !wait.is_over), "he lines up again");
+}
+
+#[test]
+fn who_waits_on_a_node_that_stays_cut_off_is_told_so() {
+    let no_leader = Some(Status::NoLeader);
+    let cases: [(&[u16], _, _); 3] =
+        [(&[2, 3], no_leader, true), (&[2, 3], None, false), (&[2], no_leader, false)];
+    for (unlinked, failure, is_told) in cases {
+        for command in ["BLPOP a 0", "XREAD BLOCK 0 STREAMS a 0"] {
+            let mut rig = Rig::new(PortKind::AnyCore);
+            assert_eq!(rig.command(command), "");
+            rig.fail_with(failure);
+            let mut answers = (1..=20).map(|second| {
+                unlinked.iter().for_each(|&node| rig.cluster.note_link(NodeId(node), false));
+                rig.now.monotonic.0 += 1_000_000_000;
+                rig.session.pass_time(rig.now.monotonic);
+                (second, text(&rig.exchange(b"")))
+            });
+            let answer = answers.find(|(_, answer)| !answer.is_empty());
+            let expected = (10, "-CLUSTERDOWN Hash slot not served\r\n".to_owned());
+            assert_eq!(answer, is_told.then_some(expected), "{command}: {unlinked:?}, {failure:?}");
+            assert_eq!(rig.waiting.clients.count() == 0, is_told);
+        }
+    }
+}
+
+#[test]
+fn nothing_is_taken_behind_a_partition_for_a_client_that_has_gone_meanwhile() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    assert_eq!(rig.command("BLPOP a 0"), "");
+    [2, 3].repeat(10).into_iter().for_each(|node| rig.cluster.note_link(NodeId(node), false));
+    rig.now.monotonic.0 += 1_000_000_000;
+    rig.session.pass_time(rig.now.monotonic);
+    rig.feed(b"");
+    let token = rig.requests.requests()[0].token;
+    rig.requests.clear();
+    rig.reply(Reply::bare(token, Status::Ok), None);
+    assert!(rig.session.wants_input() && rig.session.needs_client());
 }
 
 #[test]
