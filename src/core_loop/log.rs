@@ -128,7 +128,13 @@ pub async fn write_log(shared: Rc<Shared>, mut writer: LogWriter) {
                         // What has come meanwhile is part of the turn that follows.
                         shared.sockets.look(Duration::ZERO);
                     }
+                    let has_failed = result.is_err();
                     shared.state.borrow_mut().log_written(id, bytes, result);
+                    if has_failed {
+                        // The core hears of no new leader to which it could send them, and those
+                        // who wait for a list would be offered what they cannot take.
+                        shared.dismiss_clients();
+                    }
                     shared.turn.raise();
                 }
             }

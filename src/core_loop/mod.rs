@@ -538,11 +538,7 @@ impl Shared {
     /// stays for the connections of its siblings as well, whose requests may be for its shards.
     async fn stop(self: &Rc<Self>) {
         self.stopping.set(true);
-        self.stop_accepting();
-        for (_, client) in self.state.borrow_mut().clients.iter_mut() {
-            client.end_input();
-        }
-        self.turn.raise();
+        self.dismiss_clients();
         let mut polls = STOP_DEADLINE.as_millis() / STOP_POLL.as_millis();
         while !self.state.borrow().seats.are_free() && polls > 0 {
             polls -= 1;
@@ -554,6 +550,15 @@ impl Shared {
             tracing::warn!(left, "connections were broken with requests under way");
         }
         state.peers.stop();
+    }
+
+    /// Takes no more connections and no more requests. What is under way is answered.
+    fn dismiss_clients(self: &Rc<Self>) {
+        self.stop_accepting();
+        for (_, client) in self.state.borrow_mut().clients.iter_mut() {
+            client.end_input();
+        }
+        self.turn.raise();
     }
 
     fn stop_accepting(self: &Rc<Self>) {

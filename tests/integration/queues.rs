@@ -119,6 +119,39 @@ fn who_waits_for_a_job_is_told_that_the_node_stops() {
     assert_eq!(patient.receive().expect("an answer"), Value::Nil);
 }
 
+/// Lets every further write of a node to a file fail.
+fn fail_disk(cluster: &Cluster, node: u16) {
+    let none = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    // SAFETY: the call reads `none`, and the id is that of a child which has not been waited for.
+    let outcome = unsafe {
+        libc::prlimit(cluster.process_id(node), libc::RLIMIT_FSIZE, &none, std::ptr::null_mut())
+    };
+    assert_eq!(outcome, 0);
+}
+
+#[test]
+fn a_core_whose_disk_has_failed_sends_its_clients_away_and_takes_no_new_ones() {
+    // SAFETY: no handler is involved. Nodes inherit this, and would be ended by the signal.
+    unsafe { libc::signal(libc::SIGXFSZ, libc::SIG_IGN) };
+    let mut cluster = Cluster::start(Shape { durability: "fsync", ..Shape::default() });
+    let mut stranded = worker(&cluster, 1, 7400);
+    send(&mut stranded, "BLPOP jobs 0");
+    wait_for_waiting(&cluster, 1, 1);
+    fail_disk(&cluster, 1);
+    let mut master = cluster.resp(2, 7400);
+    cluster.wait("the log has failed", DEADLINE, || {
+        master.command("SET key value");
+        cluster.http(1, "/healthz").is_some_and(|(code, _)| code == 503)
+    });
+    assert!(stranded.receive().expect("an answer").error().starts_with("UNBLOCKED"));
+    assert!(stranded.receive().is_err(), "its connection has ended");
+    for port in [7400, 7401] {
+        assert!(Resp::connect(cluster.socket(1, port)).is_err(), "somebody listens at {port}");
+    }
+    cluster.wait("the others go on", DEADLINE, || master.command("SET jobs done").is_ok());
+    assert!(cluster.terminate(1, DEADLINE));
+}
+
 #[test]
 fn who_has_served_one_queue_does_not_hold_up_another() {
     const JOBS: usize = 3_000;
