@@ -79,7 +79,7 @@ pub struct Client {
     is_blocked: bool,
     in_flight: u32,
     /// Whether it has asked something of all cores lately.
-    publishes: bool,
+    pub publishes: bool,
     /// Whether it is on the list of those that wait until others have caught up.
     pub is_listed: bool,
     /// Whether it is on the list of connections to be written.

@@ -14,11 +14,11 @@
 //! takes longer than [`PATIENCE`], those that owe most are disconnected.
 
 use std::cmp::Reverse;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use proto::notes::{self, Call, Content, Round, Task};
+use proto::notes::{self, Answers, Call, Content, Round, Task};
 use shards::contract::Lane;
 use shards::ids::{Address, CoreIndex, Nanos};
 
@@ -27,6 +27,7 @@ use super::table::ConnectionId;
 use super::turn::FollowUps;
 use crate::net::clock;
 use crate::pubsub::duties::{Duty, Step};
+use crate::pubsub::exchange::{PROGRESS, PROGRESS_INTERVAL};
 
 /// Messages that clients of a core have not taken, in bytes.
 const PUSHED_BYTES_MAX: usize = 256 << 20;
@@ -136,6 +137,26 @@ impl State {
         self.end_gathering(follow_ups);
     }
 
+    /// Tells the cores whose rounds are left for later turns that this one goes on. They would take
+    /// it for one that has stopped, and leave it out.
+    pub fn tell_progress(&mut self, follow_ups: &mut FollowUps) {
+        if self.pubsub.duties.is_empty() {
+            self.pubsub.progress_due = None;
+            return;
+        }
+        let next = Nanos(self.now.monotonic.0 + PROGRESS_INTERVAL.0);
+        if self.now.monotonic < *self.pubsub.progress_due.get_or_insert(next) {
+            return;
+        }
+        self.pubsub.progress_due = Some(next);
+        let duties = self.pubsub.duties.iter().filter(|duty| !duty.is_forgotten);
+        let mut others: BTreeSet<Address> = duties.map(|duty| duty.from).collect();
+        others.remove(&self.here);
+        let progress = Answers { number: PROGRESS, answers: Vec::new() };
+        let bytes = notes::encode(Content::Answers(progress)).into();
+        others.into_iter().for_each(|to| self.send_note(to, Lane::Turn, &bytes, follow_ups));
+    }
+
     /// Hands the next messages to the next client.
     fn hand_out(&mut self, duty: &mut Duty) {
         let Some((id, bundle)) = duty.current() else { return };
@@ -168,6 +189,9 @@ impl State {
     }
 
     fn answer(&mut self, duty: Duty, follow_ups: &mut FollowUps) {
+        if duty.is_forgotten {
+            return;
+        }
         let from = duty.from;
         let answers = duty.finish();
         if from == self.here {

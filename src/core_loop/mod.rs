@@ -575,8 +575,7 @@ impl State {
         if was_up {
             self.begin_input();
             self.step(Input::LinkDown { to });
-            self.pubsub.exchange.lost(to);
-            self.waiting.lines.lost(to);
+            self.end_notes_with(to);
         }
         was_up
     }

@@ -35,6 +35,7 @@ impl State {
         }
         self.call_cores(follow_ups);
         self.do_duties(follow_ups);
+        self.tell_progress(follow_ups);
         self.pubsub.exchange.look_at_time(self.now.monotonic);
         if !self.waiting.asked.is_empty() {
             self.line_up(follow_ups);
@@ -42,6 +43,17 @@ impl State {
         if !self.outputs.watched.is_empty() || !self.waiting.unlisted.is_empty() {
             self.offer_watched(follow_ups);
         }
+    }
+
+    /// The link to a core has broken. Of what it has said, only its messages still count.
+    pub fn end_notes_with(&mut self, core: Address) {
+        for (_, bytes) in self.heard.extract_if(.., |(from, _)| *from == core) {
+            if let Some(Content::Round(round)) = notes::decode(bytes) {
+                self.pubsub.duties.push_back(Duty::new(core, round));
+            }
+        }
+        self.pubsub.lost(core);
+        self.waiting.lines.lost(core);
     }
 
     /// Sends a note to another core.

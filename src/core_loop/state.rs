@@ -418,7 +418,7 @@ impl State {
             pubsub: &mut self.pubsub,
             waiting: &mut self.waiting,
         };
-        for Finished { origin: (connection, sequence), reply } in
+        for Finished { origin: (connection, sequence), reply, has_published } in
             Rounds::advance(&mut context, began)
         {
             let id = ConnectionId(connection);
@@ -426,6 +426,7 @@ impl State {
                 self.clients.count_late_reply(id);
                 continue;
             };
+            client.publishes |= has_published;
             client.finish_script(sequence, &reply, &mut self.buffers);
             if !client.is_dirty {
                 client.is_dirty = true;

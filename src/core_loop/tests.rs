@@ -3,6 +3,7 @@
 mod corks;
 mod handshakes;
 mod links;
+mod messages;
 mod overload;
 mod scripts;
 

@@ -27,6 +27,9 @@ const OVERHEAD_BYTES: usize = 32;
 pub struct Duty {
     /// The core whose round it is.
     pub from: Address,
+    /// Whether that has forgotten it, since their link has broken. In its next life it would take
+    /// the answer for that to rounds of the same numbers.
+    pub is_forgotten: bool,
     number: u64,
     calls: IntoIter<Call>,
     answers: Vec<Answer>,
@@ -117,6 +120,7 @@ impl Duty {
         let calls = calls.into_iter();
         Duty {
             from,
+            is_forgotten: false,
             number,
             calls,
             answers: Vec::new(),

@@ -3,14 +3,15 @@
 //! All calls of a turn go out as one round, and every core answers it as a whole, in order. When
 //! all have answered, the calls have their outcomes: sums of counts, and names without duplicates.
 //!
-//! A node that has stopped must not stop those who publish. Who owes an answer and has not answered
-//! anything for [`PATIENCE`], or owes one for [`DELAY_MAX`], is *late*: rounds end without him, and
-//! he is not waited for until he has answered a round that is younger. Meanwhile he is sent
-//! [`LATE_BYTES_MAX`] at most, and misses the rest. Only the core whose round it is always has to
-//! have done its part.
+//! A node that has stopped must not stop those who publish. Who owes an answer and has said nothing
+//! for [`PATIENCE`], or owes one for [`DELAY_MAX`], is *late*: rounds end without him, and he is
+//! not waited for until he has answered a round that is younger. Only the core whose round it is
+//! always has to have done its part.
 //!
-//! While rounds of more than [`CONGESTED_BYTES`] are open, clients that publish are not read, which
-//! is what bounds them: they go on as fast as the slowest core that still goes on itself.
+//! While rounds of more than [`CONGESTED_BYTES`] are open, or a core that goes on owes so much,
+//! clients that publish are not read, which is what bounds them: they go on as fast as the slowest
+//! core that still goes on itself. One that has said nothing for [`DELAY_MAX`] does not. It is sent
+//! [`LATE_BYTES_MAX`] at most, and misses the rest.
 //!
 //! Invariant: a round waits for exactly those cores that have it among what they owe, as awaited.
 
@@ -25,7 +26,11 @@ use shards::reply::Token;
 
 /// How long another core may answer nothing, if it is waited for.
 const PATIENCE: Duration = Duration::from_millis(100);
-/// How long a round waits for a core that goes on answering others.
+/// How often a core with much to do says that it goes on.
+pub const PROGRESS_INTERVAL: Nanos = Nanos(PATIENCE.as_nanos() as u64 / 5);
+/// The number of no round. An answer with it says just that.
+pub const PROGRESS: u64 = 0;
+/// How long a round waits for a core that goes on.
 const DELAY_MAX: Duration = Duration::from_secs(1);
 /// By how much this core may miss the end of its patience before it doubts itself.
 const OWN_DELAY_MAX: Duration = Duration::from_millis(20);
@@ -33,7 +38,7 @@ const OWN_DELAY_MAX: Duration = Duration::from_millis(20);
 const CONGESTED_BYTES: usize = 8 << 20;
 /// Bytes of them beyond which clients are refused, if so many begin to publish at once.
 const FULL_BYTES: usize = 64 << 20;
-/// What a late core may have been sent and not have answered before it misses messages.
+/// What a silent core may have been sent and not have answered before it misses messages.
 const LATE_BYTES_MAX: usize = 16 << 20;
 
 /// See the module's description.
@@ -43,6 +48,8 @@ pub struct Exchange {
     last_round: u64,
     /// Bytes of these rounds.
     open_bytes: usize,
+    /// The most that one core owes which goes on, in bytes, as of the last look at the time.
+    owed_bytes_max: usize,
     /// Only those who owe something: every turn looks at all of them.
     debtors: BTreeMap<Address, Debtor>,
     outcomes: Vec<Outcome>,
@@ -72,12 +79,19 @@ struct Debtor {
     /// Those that are awaited stand behind the others.
     owed: VecDeque<Debt>,
     bytes: usize,
-    /// When it last answered anything, or began to owe something.
+    /// When it last said anything, or began to owe something.
     heard: Nanos,
+    /// Until when it counts as going on, unless that is over.
+    goes_on_until: Option<Nanos>,
     is_late: bool,
 }
 
 impl Debtor {
+    fn hear(&mut self, now: Nanos) {
+        self.heard = now;
+        self.goes_on_until = Some(Nanos(now.0 + DELAY_MAX.as_nanos() as u64));
+    }
+
     /// When it will be late, unless it answers, and when whatever it answers besides.
     fn deadlines(&self) -> Option<(Nanos, Nanos)> {
         let first = self.owed.partition_point(|debt| !debt.is_awaited);
@@ -189,7 +203,8 @@ impl Exchange {
     /// not be, since the core has too much to deal with already.
     pub fn owes(&mut self, core: Address, bytes: usize) -> bool {
         let debtor = self.debtors.entry(core).or_default();
-        if debtor.is_late && debtor.bytes + bytes > LATE_BYTES_MAX {
+        let is_silent = debtor.is_late && debtor.goes_on_until.is_none();
+        if is_silent && debtor.bytes + bytes > LATE_BYTES_MAX {
             return false;
         }
         let is_awaited = !debtor.is_late;
@@ -197,7 +212,7 @@ impl Exchange {
         if let Some(round) = self.rounds.get_mut(&self.last_round) {
             round.awaited += usize::from(is_awaited);
             if debtor.owed.is_empty() {
-                debtor.heard = round.since;
+                debtor.hear(round.since);
             }
             let debt = Debt { round: self.last_round, since: round.since, bytes, is_awaited };
             debtor.owed.push_back(debt);
@@ -210,14 +225,16 @@ impl Exchange {
         self.merge(round, answers);
     }
 
-    /// Takes what another core answers to a round. Links keep the order, so that what it owed
-    /// before that will never come.
+    /// Takes what another core answers to a round, which may be [`PROGRESS`]. Links keep the order,
+    /// so that what it owed before that will never come.
     pub fn answered(&mut self, core: Address, round: u64, answers: Vec<Answer>, now: Nanos) {
+        if let Some(debtor) = self.debtors.get_mut(&core) {
+            debtor.hear(now);
+        }
         let mut answers = Some(answers);
         while let Some(debt) = self.take_debt(core, round) {
             let is_this = debt.round == round;
             if let Some(debtor) = self.debtors.get_mut(&core) {
-                debtor.heard = now;
                 debtor.is_late &= now.0 > debt.since.0 + DELAY_MAX.as_nanos() as u64;
             }
             self.settle(&debt, answers.take_if(|_| is_this).unwrap_or_default());
@@ -238,7 +255,12 @@ impl Exchange {
     /// Ends the rounds that have waited for long enough, without those that have not answered.
     pub fn look_at_time(&mut self, now: Nanos) {
         let mut complete = Vec::new();
+        self.owed_bytes_max = 0;
         for debtor in self.debtors.values_mut() {
+            debtor.goes_on_until.take_if(|until| *until <= now);
+            if debtor.goes_on_until.is_some() {
+                self.owed_bytes_max = self.owed_bytes_max.max(debtor.bytes);
+            }
             let Some((deadline, last)) = debtor.deadlines().filter(|(first, _)| *first <= now)
             else {
                 continue;
@@ -264,17 +286,18 @@ impl Exchange {
 
     /// When [`look_at_time`](Self::look_at_time) has something to do at the latest.
     pub fn deadline(&self) -> Option<Nanos> {
-        self.debtors.values().filter_map(Debtor::deadlines).map(|(first, _)| first).min()
+        let next = |debtor: &Debtor| debtor.deadlines().map(|(first, _)| first);
+        self.debtors.values().filter_map(|debtor| next(debtor).or(debtor.goes_on_until)).min()
     }
 
     /// Whether clients that publish have to wait before they ask for more.
     pub fn is_congested(&self) -> bool {
-        self.open_bytes > CONGESTED_BYTES
+        self.open_bytes.max(self.owed_bytes_max) > CONGESTED_BYTES
     }
 
     /// Whether nobody may publish any more, where calls of so many bytes wait for their round.
     pub fn is_full(&self, asked_bytes: usize) -> bool {
-        self.open_bytes + asked_bytes > FULL_BYTES
+        self.open_bytes.max(self.owed_bytes_max) + asked_bytes > FULL_BYTES
     }
 
     /// Takes out what calls have come to.
@@ -391,14 +414,17 @@ mod tests {
         assert_eq!(ended(&mut exchange), [(1, ":2".to_owned())]);
         exchange.answered(core(2), second, count(1), Nanos(110 * MS));
         assert_eq!(ended(&mut exchange), [(2, ":2".to_owned())], "node 3 is not waited for");
+        exchange.look_at_time(Nanos(999 * MS));
+        assert!(exchange.is_congested(), "it may have been held up for a moment");
+        exchange.look_at_time(Nanos(1_000 * MS));
         assert!(!exchange.is_congested());
-        publish(&mut exchange, 200, 1 << 20, &[3]);
+        publish(&mut exchange, 1_200, 1 << 20, &[3]);
         assert_eq!(ended(&mut exchange).len(), 1, "nor is it from now on");
         assert!(!exchange.owes(core(3), 4 << 20), "it misses what is too much");
-        exchange.answered(core(3), exchange.last_round, count(9), Nanos(900 * MS));
-        let fourth = publish(&mut exchange, 1_000, 1, &[3]);
+        exchange.answered(core(3), exchange.last_round, count(9), Nanos(1_900 * MS));
+        let fourth = publish(&mut exchange, 2_000, 1, &[3]);
         assert_eq!(ended(&mut exchange), [], "it has caught up, and counts again");
-        exchange.answered(core(3), fourth, count(9), Nanos(1_001 * MS));
+        exchange.answered(core(3), fourth, count(9), Nanos(2_001 * MS));
         assert_eq!(ended(&mut exchange), [(4, ":10".to_owned())]);
     }
 
@@ -415,6 +441,30 @@ mod tests {
         assert_eq!(exchange.deadline(), Some(Nanos(1_000 * MS)));
         exchange.look_at_time(Nanos(1_000 * MS));
         assert_eq!((ended(&mut exchange).len(), exchange.open_bytes), (9, 0));
+    }
+
+    #[test]
+    fn a_core_that_says_that_it_goes_on_misses_nothing_and_holds_publishers_back_instead() {
+        let mut exchange = Exchange::default();
+        publish(&mut exchange, 0, 6 << 20, &[2]);
+        let go_on = |exchange: &mut Exchange, span_ms: std::ops::Range<u64>| {
+            for at_ms in span_ms.step_by(20) {
+                exchange.answered(core(2), PROGRESS, Vec::new(), Nanos(at_ms * MS));
+                exchange.look_at_time(Nanos(at_ms * MS));
+            }
+        };
+        go_on(&mut exchange, 0..1_000);
+        assert_eq!(ended(&mut exchange), []);
+        go_on(&mut exchange, 1_000..2_000);
+        assert_eq!((ended(&mut exchange).len(), exchange.is_congested()), (1, false));
+        (0..3).for_each(|_| _ = publish(&mut exchange, 2_000, 6 << 20, &[2]));
+        go_on(&mut exchange, 2_000..5_001);
+        assert!(exchange.is_congested() && exchange.is_full(41 << 20));
+
+        assert_eq!(exchange.deadline(), Some(Nanos(6_000 * MS)));
+        exchange.look_at_time(Nanos(6_000 * MS));
+        assert!(!exchange.is_congested(), "it has stopped");
+        assert!(!exchange.owes(core(2), 1));
     }
 
     #[test]

@@ -10,7 +10,7 @@
 //!
 //! What it promises: who was told that he listens gets every message that is published after that,
 //! those of one publisher in their order, for as long as the links hold. Messages on links that
-//! break are lost, as are those for a core that does not answer and is sent too much.
+//! break are lost, as are those for a core that has fallen silent and is sent too much.
 
 pub mod bundle;
 pub mod duties;
@@ -21,6 +21,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use proto::notes::{Call, Task};
+use shards::ids::{Address, Nanos};
 use shards::reply::Token;
 
 use duties::Duty;
@@ -38,12 +39,20 @@ pub struct PubSub {
     pub exchange: Exchange,
     /// What they and this one want of this one, in order.
     pub duties: VecDeque<Duty>,
+    /// When it tells them next that it goes on, while it has any.
+    pub progress_due: Option<Nanos>,
 }
 
 impl PubSub {
     /// Whether so much is under way, or about to be, that messages are refused.
     pub fn is_full(&self) -> bool {
         self.exchange.is_full(self.asked.bytes_len())
+    }
+
+    /// The link to a core broke. Its messages that have come are still handed out.
+    pub fn lost(&mut self, core: Address) {
+        self.exchange.lost(core);
+        self.duties.iter_mut().for_each(|duty| duty.is_forgotten |= duty.from == core);
     }
 }
 

@@ -138,6 +138,35 @@ fn a_node_that_has_stopped_keeps_nobody_from_publishing_to_the_others() {
 }
 
 #[test]
+fn a_node_that_is_slower_than_a_publisher_misses_none_of_its_messages() {
+    const MESSAGES: usize = 2_400;
+    let cluster = Cluster::start(Shape::default());
+    let mut listener = cluster.resp(2, 7400);
+    listener.command("SUBSCRIBE news");
+    wait_for_listeners(&cluster, 1, 1);
+    // Every message is compared with each of their patterns there.
+    let others = (0..10).map(|number| {
+        let mut other = cluster.resp(2, 7400);
+        let patterns: String = (0..1_000).map(|more| format!(" *x{number}-{more}*")).collect();
+        other.command(&format!("PSUBSCRIBE{patterns}"));
+        other
+    });
+    let _others: Vec<Resp> = others.collect();
+    let mut publisher = cluster.resp(1, 7400);
+    let publisher = std::thread::spawn(move || {
+        for number in 0..MESSAGES {
+            let message = format!("{number:16000}");
+            publisher
+                .send(&Resp::encode(&[b"PUBLISH", b"news", message.as_bytes()]))
+                .expect("sent");
+        }
+        publisher
+    });
+    (0..MESSAGES).for_each(|number| assert_eq!(next(&mut listener).trim(), number.to_string()));
+    publisher.join().expect("all is published");
+}
+
+#[test]
 fn clients_that_had_to_wait_until_messages_were_handed_out_go_on() {
     const MESSAGES: usize = 5;
     let cluster = Cluster::start(Shape::default());

@@ -174,6 +174,8 @@ pub struct Finished {
     pub origin: (u32, u32),
     /// The reply in RESP.
     pub reply: Vec<u8>,
+    /// Whether it has published anything.
+    pub has_published: bool,
 }
 
 /// What a script of a round came to, if that is committed: its reply, and what it wrote.
@@ -435,7 +437,11 @@ impl Rounds {
         let bytes = |calls: &[Call]| calls.iter().map(bytes_of).sum::<usize>();
         self.waiting -= 1;
         self.waiting_bytes = self.waiting_bytes - job.request.len() + bytes(&calls);
-        self.finished.push(Finished { origin: job.origin, reply });
+        self.finished.push(Finished {
+            origin: job.origin,
+            reply,
+            has_published: !calls.is_empty(),
+        });
         let before = self.published.len();
         self.unpublished.end(job.origin.0, job.number, calls, &mut self.published);
         self.waiting_bytes -= bytes(&self.published[before..]);

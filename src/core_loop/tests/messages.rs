@@ -1,0 +1,78 @@
+//! What a core with more messages than it can hand out tells others, and who waits for it.
+
+use std::io::Write;
+
+use proto::notes::Round;
+use shards::ids::{Address, CoreIndex, NodeId};
+
+use super::{Plan, open_by_hand, wait_until};
+use crate::core_loop::client::Next;
+use crate::core_loop::state::State;
+use crate::core_loop::turn::FollowUps;
+use crate::net::runtime::on_an_executor;
+use crate::pubsub::duties::Duty;
+use crate::pubsub::exchange::PROGRESS_INTERVAL;
+use crate::pubsub::message;
+use crate::scripts::time_limits::TimeLimits;
+
+/// It has no link, so that what is sent to it counts as dropped.
+const OTHER: Address = Address { node: NodeId(2), core: CoreIndex(0) };
+
+/// How many notes a core sends in so many turns, each an interval behind the last.
+fn notes_sent(state: &mut State, turns: u64) -> u64 {
+    let before = state.counters.peer_frames_dropped;
+    for _ in 0..turns {
+        state.now.monotonic.0 += PROGRESS_INTERVAL.0;
+        state.exchange_notes(&mut FollowUps::default());
+    }
+    state.counters.peer_frames_dropped - before
+}
+
+#[test]
+fn a_core_says_that_it_goes_on_and_answers_unless_the_link_has_broken_meanwhile() {
+    for is_broken in [false, true] {
+        on_an_executor(move || async move {
+            let shared = Plan { nodes: 2, ..Plan::single() }.assemble().shared;
+            let state = &mut *shared.state.borrow_mut();
+            let round = Round { number: 7, calls: vec![message(false, b"channel", b"")] };
+            state.pubsub.duties.push_back(Duty::new(OTHER, round));
+            // Its clients have to take what they are owed first.
+            state.pushed_bytes = usize::MAX;
+            assert_eq!(notes_sent(state, 5), 4);
+            if is_broken {
+                state.end_notes_with(OTHER);
+            }
+            state.pushed_bytes = 0;
+            assert_eq!(notes_sent(state, 5), u64::from(!is_broken));
+            assert!(state.pubsub.duties.is_empty());
+        });
+    }
+}
+
+#[test]
+fn who_publishes_by_a_script_is_held_back_as_others_are() {
+    for (script, next) in [("'PUBLISH','c','m'", Next::Resumed), ("'GET',KEYS[1]", Next::Readable)]
+    {
+        on_an_executor(move || async move {
+            let shared = Plan::single().assemble().shared;
+            let (id, mut far) = open_by_hand(&shared);
+            {
+                let state = &mut *shared.state.borrow_mut();
+                state.scripts.lua.time_limits = TimeLimits::AMPLE;
+                state.pubsub.exchange.begin(state.now.monotonic, 9 << 20, Vec::new());
+            }
+            far.write_all(format!("EVAL \"redis.call({script})\" 1 k\r\n").as_bytes())
+                .expect("sent");
+            wait_until("it is taken", || {
+                shared.read_client(id);
+                shared.state.borrow().session_counters.commands > 0
+            });
+            wait_until("it is answered", || {
+                let mut state = shared.state.borrow_mut();
+                state.turn(&mut FollowUps::default());
+                state.clients.get(id).is_some_and(|client| client.replies_to_come() == 0)
+            });
+            assert_eq!(shared.read_client(id), next, "{script}");
+        });
+    }
+}
