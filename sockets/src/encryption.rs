@@ -23,6 +23,8 @@ use crate::Transfer;
 
 /// Received with one call, in bytes: a few records.
 const RECEIVED_BYTES_MAX: usize = 64 << 10;
+/// Behind so many bytes that nobody has taken, an end is not looked for. rustls holds little more.
+const AHEAD_BYTES_MAX: usize = 16 << 10;
 
 thread_local! {
     /// What is received before it is decrypted. It is empty between two calls, so one is enough.
@@ -136,6 +138,34 @@ impl Encryption {
     /// something that was not received before that.
     pub fn has_ended(&self) -> bool {
         self.has_ended
+    }
+
+    /// Whether the other end has said that it sends nothing more, as far as that shows behind some
+    /// bytes that were not asked for. They are kept for the next receive.
+    ///
+    /// # Errors
+    /// If the connection is broken, or the other end cannot be trusted.
+    pub fn look_for_end(&mut self, carrier: &mut impl Carrier) -> io::Result<bool> {
+        let mut may_receive = true;
+        loop {
+            let state = self.connection.process_new_packets().map_err(invalid)?;
+            if state.peer_has_closed() || state.plaintext_bytes_to_read() >= AHEAD_BYTES_MAX {
+                return Ok(state.peer_has_closed());
+            }
+            if self.left.is_empty() && std::mem::take(&mut may_receive) {
+                RECEIVED.with_borrow_mut(|buffer| {
+                    if let Transfer::Bytes(count) = carrier.receive(buffer)? {
+                        self.left.extend_from_slice(&buffer[..count]);
+                    }
+                    Ok::<_, io::Error>(())
+                })?;
+            }
+            if self.left.is_empty() {
+                return Ok(false);
+            }
+            let count = self.connection.read_tls(&mut &self.left[..])?;
+            self.left.drain(..count);
+        }
     }
 
     /// Takes the handshake as far as that goes without waiting, for the end that has connected.
@@ -263,7 +293,7 @@ impl Encryption {
             let processed = self.connection.process_new_packets();
             // The handshake's next step, or what is wrong.
             self.flush(carrier)?;
-            processed.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+            processed.map_err(invalid)?;
         }
         Ok(())
     }
@@ -321,6 +351,10 @@ impl Encryption {
         }
         Ok(true)
     }
+}
+
+fn invalid(error: rustls::Error) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
 #[cfg(test)]

@@ -225,7 +225,7 @@ impl Client {
 
     /// Offers something to the request at `sequence`. False if it does not wait for that.
     pub fn offer(&mut self, sequence: u32, part: u32) -> bool {
-        let is_taken = !self.stream.has_hung_up() && self.session.offer(sequence, part);
+        let is_taken = !self.stream.has_left() && self.session.offer(sequence, part);
         self.resume_if_due();
         is_taken
     }
@@ -445,7 +445,7 @@ impl Client {
     /// back from who has been idle. Where a password is needed, closes who does not show it: nobody
     /// else may keep a place. Returns whether it closed the connection.
     pub fn check_progress(&mut self, now_second: u64, needs_password: bool) -> bool {
-        if self.session.is_unknown(needs_password) || self.stream.is_shaking_hands() {
+        if self.session.is_unknown(needs_password) || self.stream.owes_handshake() {
             let is_late = now_second.saturating_sub(self.since_second) >= PROGRESS_SECONDS;
             if is_late {
                 self.break_off();
@@ -491,7 +491,7 @@ impl Client {
         let calls_before = lent.context.pubsub.asked.len();
         let now = lent.context.now.monotonic;
         self.session.pass_time(now);
-        if self.session.needs_client() && self.stream.has_hung_up() {
+        if self.session.needs_client() && self.stream.has_left() {
             // That also ends a wait for room to send, which would keep the descriptor.
             self.break_off();
             return Next::Close;
@@ -542,6 +542,11 @@ impl Client {
     fn note_limit(&mut self, next: Next, now: Nanos) {
         if !self.session.is_at_limit() || self.session.waits_for_client() {
             self.was_at_limit &= matches!(next, Next::Again | Next::Share);
+            // With commands of several steps it may never come to wait for input.
+            let is_paused_behind = next == Next::Resumed && self.shedding != Shedding::Even;
+            if is_paused_behind && self.stream.unread_bytes() == 0 {
+                self.shedding = Shedding::Even;
+            }
             return;
         }
         self.was_at_limit = self.stream.unread_bytes() > 0;
@@ -584,7 +589,7 @@ impl Client {
         self.refuse_from(first, length, lent);
         // What it waited for may just have been refused.
         let goes_on = self.session.wants_input() && !self.is_held_back(lent.congestion);
-        if next == Next::Resumed && goes_on { Next::Again } else { next }
+        if next == Next::Resumed && (goes_on || self.is_finished()) { Next::Again } else { next }
     }
 
     /// Refuses the request `first` and all behind it. What they asked for stands in the batch,

@@ -14,7 +14,7 @@ use std::net::Shutdown;
 use std::time::Duration;
 
 use crate::net::runtime::yield_now;
-use crate::net::stream::{Stream, Transfer, Transport};
+use crate::net::stream::{Stream, Transfer};
 use crate::net::timers::with_deadline;
 
 /// How long input is dropped at least, and how often it is looked whether that is enough.
@@ -49,7 +49,8 @@ async fn drop_input(stream: &Stream) {
 
 /// The buffer must not become part of the task, of which there is one per connection.
 fn drop_some(stream: &Stream) -> io::Result<Transfer> {
-    stream.receive(&mut [MaybeUninit::uninit(); 4_096])
+    // TLS might want to send something, and would fail on a socket that is shut down for that.
+    stream.receive_as_it_is(&mut [MaybeUninit::uninit(); 4_096])
 }
 
 #[cfg(test)]
@@ -60,7 +61,7 @@ mod tests {
     use super::*;
     use crate::net::readiness::ReadySet;
     use crate::net::runtime::on_an_executor;
-    use crate::net::stream::socket_pair;
+    use crate::net::stream::{Transport, socket_pair};
 
     const PERIOD: Duration = Duration::from_millis(200);
 

@@ -39,6 +39,7 @@ use crate::control::messages::{ControlRequest, CoreReport};
 use crate::mesh;
 use crate::net::clock;
 use crate::net::listener::{Listener, Sharing};
+use crate::net::protection::Protection;
 use crate::net::runtime::{ExecutorSettings, ExecutorThread, spawn, start_executor, yield_now};
 use crate::net::stream::Stream;
 use crate::passwords::Passwords;
@@ -622,11 +623,16 @@ fn strangers_on_the_peer_port_are_closed() {
 
 /// A connection that a core without tasks has taken in, and its other end.
 fn open_by_hand(shared: &Shared) -> (ConnectionId, TcpStream) {
+    open_protected(shared, None)
+}
+
+fn open_protected(shared: &Shared, protection: Option<Protection>) -> (ConnectionId, TcpStream) {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let local = listener.local_addr().expect("an address");
     let far = connect(local);
     let (near, peer) = listener.accept().expect("accepted");
-    let stream = Rc::new(Stream::new(near.into(), &shared.sockets).expect("a stream"));
+    let stream = Stream::new(near.into(), &shared.sockets).expect("a stream");
+    let stream = Rc::new(stream.protected(protection));
     let mut state = shared.state.borrow_mut();
     let opened = state.open_client(stream, PortKind::AnyCore, (peer, local));
     (opened.expect("room"), far)

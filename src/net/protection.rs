@@ -90,19 +90,23 @@ impl Protection {
             encryption.begin_with(bytes);
             *self = Protection::Tls(encryption);
         }
-        let Protection::Tls(encryption) = self else { return stream.receive_as_it_is(buffer) };
-        let (room, mut filled) = (buffer.len(), 0);
-        let take = |bytes: &[u8]| {
-            fill(&mut buffer[filled..filled + bytes.len()], bytes);
-            filled += bytes.len();
-        };
+        match self {
+            Protection::Tls(encryption) => decrypt(encryption, buffer, stream),
+            _ => stream.receive_as_it_is(buffer),
+        }
+    }
+
+    /// Whether the other end has said with TLS that it sends no more, or has said something wrong.
+    /// What it has sent before is still received.
+    pub fn has_heard_end(&mut self, stream: &Stream) -> bool {
+        let Protection::Tls(encryption) = self else { return false };
         let mut socket = Socket::new(stream);
-        let transfer = encryption.receive(room, take, &mut socket)?;
-        // What is left, be it the end alone, is not told of once more.
-        if socket.has_more || (encryption.has_ended() && transfer != Transfer::End) {
+        let has_ended = encryption.look_for_end(&mut socket).unwrap_or(true);
+        // What was taken off the socket is not told of otherwise.
+        if socket.has_taken_any {
             stream.look_again();
         }
-        Ok(transfer)
+        has_ended
     }
 
     /// As [`Transport::send_vectored`](super::stream::Transport::send_vectored).
@@ -121,21 +125,54 @@ impl Protection {
     }
 }
 
-/// Bytes decrypted before others on this core get their turn. They may be of thousands of records
-/// with nothing in them.
+/// Bytes that are taken off the socket at once. They may be of thousands of records with nothing in
+/// them.
 const RECEIVED_BYTES_MAX: usize = 32 << 10;
+/// With less content than this in each such piece, others on this core get their turn before the
+/// next.
+const CONTENT_BYTES_MIN: usize = RECEIVED_BYTES_MAX / 4;
+
+/// Fills `buffer` if as much has arrived, as a receive without TLS does: callers tell by this who
+/// is behind, and move so much between two turns.
+fn decrypt(
+    encryption: &mut Encryption,
+    buffer: &mut [MaybeUninit<u8>],
+    stream: &Stream,
+) -> io::Result<Transfer> {
+    let (mut filled, mut pieces) = (0, 0);
+    loop {
+        let room = buffer.len() - filled;
+        let take = |bytes: &[u8]| {
+            fill(&mut buffer[filled..filled + bytes.len()], bytes);
+            filled += bytes.len();
+        };
+        let mut socket = Socket::new(stream);
+        let last = encryption.receive(room, take, &mut socket)?;
+        pieces += 1;
+        if socket.has_more && (pieces * CONTENT_BYTES_MIN..buffer.len()).contains(&filled) {
+            continue;
+        }
+        let transfer = if filled > 0 { Transfer::Bytes(filled) } else { last };
+        // What is left, be it the end alone, is not told of once more.
+        if socket.has_more || (encryption.has_ended() && transfer != Transfer::End) {
+            stream.look_again();
+        }
+        return Ok(transfer);
+    }
+}
 
 /// The socket under the protection, from which is received once.
 struct Socket<'a> {
     stream: &'a Stream,
     has_received: bool,
+    has_taken_any: bool,
     /// Whether there may be more than was received.
     has_more: bool,
 }
 
 impl<'a> Socket<'a> {
     fn new(stream: &'a Stream) -> Self {
-        Socket { stream, has_received: false, has_more: false }
+        Socket { stream, has_received: false, has_taken_any: false, has_more: false }
     }
 }
 
@@ -149,6 +186,7 @@ impl Carrier for Socket<'_> {
         // SAFETY: initialized bytes are as good as others, and nothing is taken out of them.
         let buffer = unsafe { &mut *(std::ptr::from_mut(buffer) as *mut [MaybeUninit<u8>]) };
         let transfer = self.stream.receive_as_it_is(buffer)?;
+        self.has_taken_any = matches!(transfer, Transfer::Bytes(_));
         self.has_more = transfer == Transfer::Bytes(length);
         Ok(transfer)
     }

@@ -134,6 +134,14 @@ impl Stream {
         protection.is_some_and(|protection| protection.borrow().is_shaking_hands())
     }
 
+    /// The same, but not where the other end has said nothing yet and may do without.
+    pub fn owes_handshake(&self) -> bool {
+        let is_optional = |protection: &RefCell<Protection>| {
+            matches!(*protection.borrow(), Protection::Expected { is_optional: true, .. })
+        };
+        self.is_shaking_hands() && !self.protection.as_deref().is_some_and(is_optional)
+    }
+
     /// Has what comes on it heard before the clients that were ready earlier.
     pub fn make_urgent(&self) {
         self.registration.make_urgent(&self.socket);
@@ -145,7 +153,7 @@ impl Stream {
     }
 
     /// Receives past the protection.
-    pub(super) fn receive_as_it_is(&self, buffer: &mut [MaybeUninit<u8>]) -> io::Result<Transfer> {
+    pub fn receive_as_it_is(&self, buffer: &mut [MaybeUninit<u8>]) -> io::Result<Transfer> {
         if let Some(arrived) = self.registration.take_arrived(buffer) {
             return arrived;
         }
@@ -216,6 +224,13 @@ impl Stream {
         let mut looked_at = [PollFd::new(&self.socket, PollFlags::RDHUP)];
         let found = poll(&mut looked_at, Some(&Timespec { tv_sec: 0, tv_nsec: 0 }));
         found.is_ok() && looked_at[0].revents().intersects(gone)
+    }
+
+    /// The same, or whether it has said so with TLS. Some wait for an answer to that before they
+    /// close.
+    pub fn has_left(&self) -> bool {
+        let has_heard_end = |tls: &RefCell<Protection>| tls.borrow_mut().has_heard_end(self);
+        self.has_hung_up() || self.protection.as_deref().is_some_and(has_heard_end)
     }
 
     /// How many bytes have arrived that were not received.

@@ -193,22 +193,23 @@ impl Connection {
         self.phase == Phase::Open && self.replies.buffered_bytes() >= OUTPUT_HIGH_WATER_BYTES
     }
 
-    /// Whether it has as much in flight as it may have.
+    /// Whether its next request has to wait for some of those that it has in flight.
+    #[inline]
     pub fn is_at_limit(&self) -> bool {
-        self.replies.slots_len() >= REQUESTS_IN_FLIGHT_MAX
+        self.pipelined.as_ref().is_some_and(|pipelined| !pipelined.has_room())
+            || self.is_barred_by(self.barrier)
+            || self.replies.slots_len() >= REQUESTS_IN_FLIGHT_MAX
             || self.replies.outstanding() >= REQUESTS_IN_FLIGHT_MAX as u32
             || self.replies.is_paced()
+            || self.replies.is_catching_up()
     }
 
     /// Whether another request may be taken now.
     pub fn wants_input(&self) -> bool {
         self.phase == Phase::Open
             && self.errand.is_none()
-            && self.pipelined.as_ref().is_none_or(|pipelined| pipelined.has_room())
-            && !self.is_barred_by(self.barrier)
             && !self.is_at_limit()
             && self.replies.buffered_bytes() < OUTPUT_HIGH_WATER_BYTES
-            && !self.replies.is_catching_up()
             && !self.replies.is_overflowed()
     }
 }

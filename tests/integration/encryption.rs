@@ -1,6 +1,6 @@
 //! TLS for clients, operators and the links between nodes.
 
-use std::io;
+use std::io::{self, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -107,6 +107,45 @@ fn clients_operators_and_nodes_encrypt_and_who_does_not_is_sent_away() {
         command.args(arguments).args(["--addr", &address, "--tls-authority", &authority]);
         let output = command.output().expect("it runs");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    }
+}
+
+/// Waits until so many clients of node 1 wait for something.
+fn wait_for_waiting(cluster: &Cluster, count: usize) {
+    let (mut asker, expected) = (encrypted(cluster, 1, 7400), format!("blocked_clients:{count}\r"));
+    cluster.wait("clients wait", DEADLINE, || {
+        asker.command("INFO clients").text().contains(&expected)
+    });
+}
+
+#[test]
+fn who_has_ended_tls_and_not_closed_yet_takes_no_job() {
+    let cluster = Cluster::start(Shape { nodes: 1, is_encrypted: true, ..Shape::default() });
+    let mut master = encrypted(&cluster, 1, 7400);
+    for behind in [&b""[..], b"PING\r\n"] {
+        let mut gone = cluster.authority().connect(cluster.socket(1, 7400)).expect("a connection");
+        gone.write_all(b"BLPOP jobs 0\r\n").expect("written");
+        wait_for_waiting(&cluster, 1);
+        gone.write_all(behind).expect("written");
+        gone.conn.send_close_notify();
+        gone.flush().expect("written");
+        master.command("RPUSH jobs one");
+        wait_for_waiting(&cluster, 0);
+        assert_eq!(master.command("LPOP jobs").text(), "one");
+    }
+}
+
+#[test]
+fn what_a_waiting_client_sends_with_tls_is_answered_behind_its_job() {
+    let cluster = Cluster::start(Shape { nodes: 1, is_encrypted: true, ..Shape::default() });
+    for length in [1, 10_000, 50_000] {
+        let (mut worker, text) = (encrypted(&cluster, 1, 7400), "x".repeat(length));
+        worker.send(b"BLPOP jobs 0\r\n").expect("sent");
+        wait_for_waiting(&cluster, 1);
+        worker.send(&Resp::encode(&[b"ECHO", text.as_bytes()])).expect("sent");
+        encrypted(&cluster, 1, 7400).command("RPUSH jobs one");
+        assert_eq!(worker.receive().expect("a job").array()[1].text(), "one");
+        assert!(worker.receive().expect("an echo").text() == text);
     }
 }
 

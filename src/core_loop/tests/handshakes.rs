@@ -11,7 +11,7 @@ use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::server::ResolvesServerCertUsingSni;
 
-use super::{Plan, open_by_hand, wait_until};
+use super::{Plan, open_by_hand, open_protected, wait_until};
 use crate::core_loop::client::serve_client;
 use crate::core_loop::handshakes::tests::sign;
 use crate::core_loop::{Party, Shared};
@@ -20,17 +20,36 @@ use crate::net::runtime::{let_others_run, on_an_executor, spawn};
 use crate::net::stream::{Stream, Transfer, Transport};
 use crate::peers::outbound::receive_some;
 
+/// What a server without a certificate expects of a client.
+fn expectation(is_optional: bool) -> Protection {
+    let config = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+    let config = config.with_safe_default_protocol_versions().expect("versions");
+    let no_certificate = Arc::new(ResolvesServerCertUsingSni::new());
+    let config = Arc::new(config.with_no_client_auth().with_cert_resolver(no_certificate));
+    Protection::Expected { config, is_optional }
+}
+
 /// A connection that has to encrypt, and its other end.
 fn expecting_tls(shared: &Shared) -> (Rc<Stream>, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let far = TcpStream::connect(listener.local_addr().expect("its address")).expect("connected");
     let (near, _) = listener.accept().expect("accepted");
-    let config = ServerConfig::builder_with_provider(Arc::new(default_provider()));
-    let config = config.with_safe_default_protocol_versions().expect("versions");
-    let no_certificate = Arc::new(ResolvesServerCertUsingSni::new());
-    let config = Arc::new(config.with_no_client_auth().with_cert_resolver(no_certificate));
     let stream = Stream::new(near.into(), &shared.sockets).expect("a stream");
-    (Rc::new(stream.protected(Some(Protection::Expected { config, is_optional: false }))), far)
+    (Rc::new(stream.protected(Some(expectation(false)))), far)
+}
+
+#[test]
+fn who_has_said_nothing_yet_is_closed_only_where_he_has_to_encrypt() {
+    on_an_executor(|| async {
+        let shared = Plan::single().assemble().shared;
+        for is_optional in [true, false] {
+            let (id, _far) = open_protected(&shared, Some(expectation(is_optional)));
+            let mut state = shared.state.borrow_mut();
+            let later_second = state.now.monotonic.0 / 1_000_000_000 + 60;
+            let client = state.clients.get_mut(id).expect("it is open");
+            assert_eq!(client.check_progress(later_second, false), !is_optional);
+        }
+    });
 }
 
 #[test]

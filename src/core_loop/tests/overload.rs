@@ -1,13 +1,21 @@
 //! Who asks too much: what waits for a later turn, and what is refused where `shed_after` is set.
 
 use std::io::Write;
+use std::net::TcpStream;
+use std::rc::Rc;
+use std::sync::Arc;
 
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, StreamOwned};
 use shards::ids::Nanos;
 
-use super::{Plan, expect, get, open_by_hand, set, wait_until};
+use super::{Plan, expect, get, open_by_hand, open_protected, set, wait_until};
+use crate::core_loop::Shared;
 use crate::core_loop::client::Next;
+use crate::core_loop::table::ConnectionId;
 use crate::core_loop::turn::{FollowUps, TURN_REQUESTS_MAX};
-use crate::net::runtime::{ExecutorSettings, start_executor};
+use crate::net::protection::Protection;
+use crate::net::runtime::{ExecutorSettings, on_an_executor, start_executor};
 
 #[test]
 fn who_stays_behind_is_refused_until_he_has_caught_up_and_is_served_then() {
@@ -93,6 +101,99 @@ fn one_connection_that_stays_behind_is_refused_although_it_does_not_fill_the_cor
 fn one_connection_whose_socket_is_emptied_again_and_again_is_not_refused() {
     assert_eq!(refused_of_one_that_is_ahead_by(1_200, usize::MAX), 0);
     assert_eq!(refused_of_one_that_is_ahead_by(5_000, 5_000), 0, "all was received at once");
+}
+
+/// Lets a connection stop amid the `first` requests, and stay behind with the `rest` on its socket
+/// for as long as `shed_after`. Then it reads for as long as it goes on at once. Returns what it
+/// waits for, and how many requests were neither taken before nor refused.
+fn shed(
+    shared: &Rc<Shared>,
+    (id, far): (ConnectionId, &mut impl Write),
+    [first, rest]: [Vec<u8>; 2],
+    requests: u64,
+) -> (Next, u64) {
+    const SHED_AFTER: Nanos = Nanos(1_000_000_000_000);
+    shared.state.borrow_mut().facts.shed_after = SHED_AFTER;
+    let stream = shared.state.borrow().clients.get(id).expect("it is open").stream();
+    stream.widen(1 << 20);
+    far.write_all(&first).expect("written");
+    wait_until("it stops", || shared.read_client(id) == Next::Resumed);
+    far.write_all(&rest).expect("written");
+    wait_until("the rest has arrived", || stream.unread_bytes() >= rest.len());
+    assert_eq!(shared.read_client(id), Next::Resumed);
+    wait_until("what was taken is answered", || {
+        let mut state = shared.state.borrow_mut();
+        state.turn(&mut FollowUps::default());
+        state.clients.get(id).is_some_and(|client| client.replies_to_come() == 0)
+    });
+    let taken = shared.state.borrow().session_counters.commands;
+    // The clock is not read again while the core is busy.
+    shared.state.borrow_mut().begin_input();
+    shared.state.borrow_mut().now.monotonic.0 += SHED_AFTER.0;
+    let next = std::iter::repeat_with(|| shared.read_client(id)).find(|next| *next != Next::Again);
+    let refused = shared.state.borrow().counters.late_commands;
+    (next.expect("it goes on for ever otherwise"), requests - taken - refused)
+}
+
+#[test]
+fn one_connection_that_stays_behind_with_scripts_is_refused() {
+    on_an_executor(|| async {
+        let shared = Plan::single().assemble().shared;
+        let (id, mut far) = open_by_hand(&shared);
+        let scripts = [20, 100].map(|count| b"EVAL return 1 k\r\n".repeat(count));
+        assert_eq!(shed(&shared, (id, &mut far), scripts, 120), (Next::Readable, 0));
+    });
+}
+
+#[test]
+fn a_connection_without_replies_that_ends_while_it_is_refused_is_closed() {
+    on_an_executor(|| async {
+        let shared = Plan::single().assemble().shared;
+        let (id, mut far) = open_by_hand(&shared);
+        let first = [b"CLIENT REPLY OFF\r\n".to_vec(), set("k", "v").repeat(1_100)].concat();
+        let requests = [first, b"QUIT\r\n".to_vec()];
+        assert_eq!(shed(&shared, (id, &mut far), requests, 1_102), (Next::Linger, 1));
+    });
+}
+
+/// A connection whose ends have agreed on how they encrypt.
+fn open_encrypted(shared: &Rc<Shared>) -> (ConnectionId, StreamOwned<ClientConnection, TcpStream>) {
+    let own = rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("a certificate");
+    let server = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+    let server = server.with_safe_default_protocol_versions().expect("versions");
+    let (chain, key) = (vec![own.cert.der().clone()], own.signing_key.serialize_der());
+    let server = server.with_no_client_auth().with_single_cert(chain, key.try_into().expect("one"));
+    let config = Arc::new(server.expect("they fit"));
+    let (id, mut far) =
+        open_protected(shared, Some(Protection::Expected { config, is_optional: false }));
+
+    let mut roots = RootCertStore::empty();
+    roots.add(own.cert.der().clone()).expect("a certificate");
+    let client = ClientConfig::builder_with_provider(Arc::new(default_provider()));
+    let client = client.with_safe_default_protocol_versions().expect("versions");
+    let client = Arc::new(client.with_root_certificates(roots).with_no_client_auth());
+    let name = "localhost".try_into().expect("a name");
+    let mut connection = ClientConnection::new(client, name).expect("a connection");
+    let client = std::thread::spawn(move || {
+        connection.complete_io(&mut far).expect("a handshake");
+        StreamOwned::new(connection, far)
+    });
+    let stream = shared.state.borrow().clients.get(id).expect("it is open").stream();
+    wait_until("they have agreed", || {
+        shared.read_client(id);
+        !stream.is_shaking_hands()
+    });
+    (id, client.join().expect("the client has agreed"))
+}
+
+#[test]
+fn who_encrypts_is_refused_until_he_has_caught_up() {
+    on_an_executor(|| async {
+        let shared = Plan::single().assemble().shared;
+        let (id, mut far) = open_encrypted(&shared);
+        let writes = [set("k", "v").repeat(1_100), set("k", &"v".repeat(200)).repeat(2_000)];
+        assert_eq!(shed(&shared, (id, &mut far), writes, 3_100), (Next::Readable, 0));
+    });
 }
 
 #[test]
