@@ -188,6 +188,21 @@ def coracle_command(*flags):
     return [program("coracle"), "serve", "--pin", "float", *flags]
 
 
+def certify(directory, key, networks=range(32, 64)):
+    """The flags of nodes with a certificate for all addresses that contestants get, or for those
+    of other `networks`. Clients may encrypt, and then trust `authority.crt` in `directory`."""
+    authority, node = (os.path.join(directory, name) for name in ("authority", "node"))
+    names = ",".join(f"IP:127.0.{network}.{host}" for network in networks for host in (1, 2, 3))
+    signed = ["-CA", f"{authority}.crt", "-CAkey", f"{authority}.key", "-addext",
+              f"subjectAltName={names}", "-addext", "basicConstraints=CA:FALSE"]
+    for path, more in [(authority, []), (node, signed)]:
+        subprocess.run(["openssl", "req", "-x509", "-newkey", key, "-nodes", "-days", "1",
+                        "-subj", f"/CN={os.path.basename(path)}", "-keyout", f"{path}.key",
+                        "-out", f"{path}.crt", *more], check=True, capture_output=True)
+    return [f"--tls-certificate={node}.crt", f"--tls-key={node}.key",
+            f"--tls-authority={authority}.crt", "--tls-optional"]
+
+
 def new_hosts(count):
     """Addresses that no other contestant has."""
     network = next(NETWORKS)
