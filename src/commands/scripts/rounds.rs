@@ -15,7 +15,8 @@
 //!   so an answer is named by the shard and the number of the key. It does not wait for the answer
 //!   to a claim, or to a release that has nothing to write.
 //! - A round that has claimed releases, however it ends.
-//! - Scripts of a connection on one shard run in the order in which they came.
+//! - Scripts of a connection on one shard run in the order in which they came. Those of a round
+//!   that only reads may see different keys at different times.
 //! - What a script publishes leaves when the earlier scripts of its connection are done.
 //! - What waits is bounded. Beyond that scripts are refused as not done.
 
