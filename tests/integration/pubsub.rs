@@ -139,13 +139,13 @@ fn a_node_that_has_stopped_keeps_nobody_from_publishing_to_the_others() {
 
 #[test]
 fn a_node_that_is_slower_than_a_publisher_misses_none_of_its_messages() {
-    const MESSAGES: usize = 2_400;
+    const MESSAGES: usize = 4_000;
     let cluster = Cluster::start(Shape::default());
     let mut listener = cluster.resp(2, 7400);
     listener.command("SUBSCRIBE news");
     wait_for_listeners(&cluster, 1, 1);
     // Every message is compared with each of their patterns there.
-    let others = (0..10).map(|number| {
+    let others = (0..30).map(|number| {
         let mut other = cluster.resp(2, 7400);
         let patterns: String = (0..1_000).map(|more| format!(" *x{number}-{more}*")).collect();
         other.command(&format!("PSUBSCRIBE{patterns}"));
@@ -155,7 +155,7 @@ fn a_node_that_is_slower_than_a_publisher_misses_none_of_its_messages() {
     let mut publisher = cluster.resp(1, 7400);
     let publisher = std::thread::spawn(move || {
         for number in 0..MESSAGES {
-            let message = format!("{number:16000}");
+            let message = format!("{number:8000}");
             publisher
                 .send(&Resp::encode(&[b"PUBLISH", b"news", message.as_bytes()]))
                 .expect("sent");
