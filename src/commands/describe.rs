@@ -9,6 +9,10 @@ use crate::commands::table::{
 };
 use crate::commands::{Execution, errors, geography, scripts, streams};
 
+/// Names that one request may ask about: more than there are. Each is answered with kilobytes.
+const NAMES_MAX: usize = 1_024;
+const TOO_MANY_NAMES: &str = "ERR up to 1024 commands are described at once";
+
 /// COMMAND
 pub(super) fn command(execution: &mut Execution<'_, '_>, _: Arguments<'_>) {
     execution.answer(|out, version| {
@@ -53,6 +57,9 @@ pub(super) fn info(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>) 
     let names = arguments.from(2);
     if names.is_empty() {
         return command(execution, arguments);
+    }
+    if names.len() > NAMES_MAX {
+        return execution.error(TOO_MANY_NAMES);
     }
     execution.answer(|out, version| {
         encode::array(out, names.len());
@@ -151,6 +158,9 @@ fn describe_keys(out: &mut Vec<u8>, version: Version, spec: &CommandSpec) {
 /// COMMAND DOCS \[name ...\]
 pub(super) fn docs(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>) {
     let names = arguments.from(2);
+    if names.len() > NAMES_MAX {
+        return execution.error(TOO_MANY_NAMES);
+    }
     let found: Vec<_> = if names.is_empty() {
         COMMANDS.iter().map(|spec| (None, spec)).collect()
     } else {

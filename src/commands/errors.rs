@@ -30,6 +30,8 @@ pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same s
 /// What is asked in a transaction is more than one can have.
 pub const TRANSACTION_TOO_LARGE: &str = "ERR a transaction has up to 1024 commands and 4 MiB, \
      and no value above 1 MiB, and searches up to 128 MiB of lists";
+/// Each key of a script, or of a command that works like one, is checked and may be written.
+pub const TOO_MANY_KEYS: &str = "ERR scripts, and commands that combine keys, have up to 512 keys";
 /// Short commands of a transaction could take much memory.
 pub const TRANSACTION_GROWS_TOO_MUCH: &str =
     "ERR the copies and the offsets of this transaction may add more than 256 MiB";

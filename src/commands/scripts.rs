@@ -204,7 +204,7 @@ fn place_of(execution: &mut Execution<'_, '_>, keys: &[&[u8]]) -> Option<(ShardI
         return None;
     }
     if keys.len() > TRANSACTION_COMMANDS_MAX / 2 {
-        execution.error(errors::TRANSACTION_TOO_LARGE);
+        execution.error(errors::TOO_MANY_KEYS);
         return None;
     }
     let shard = execution.context.cluster.shard_of_slot(slot);

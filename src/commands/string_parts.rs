@@ -132,18 +132,20 @@ pub(super) fn combine(execution: &mut Execution<'_, '_>, arguments: Arguments<'_
     };
     let keys: Vec<&[u8]> = arguments.iter().skip(2).collect();
     let run = Native::new(move |stage, arguments, _, out| {
-        let mut values = Vec::new();
-        for key in arguments.iter().skip(3) {
-            values.push(stage.string(key)?);
+        let mut value = stage.string(arguments.at(3))?;
+        let mut length = value.len();
+        for key in arguments.iter().skip(4) {
+            let other = stage.string(key)?;
+            length = length.max(other.len());
+            // Short ones are not filled up with zeros: there may be hundreds beside a long one.
+            let kept = if word == b"AND" { value.len().min(other.len()) } else { length };
+            value.resize(kept, 0);
+            combine(&mut value, &other);
         }
-        let length = values.iter().map(Vec::len).max().unwrap_or(0);
-        values.iter_mut().for_each(|value| value.resize(length, 0));
-        let mut values = values.into_iter();
-        let mut value = values.next().unwrap_or_default();
-        if arguments.len() == 4 && arguments.at(1).eq_ignore_ascii_case(b"NOT") {
+        value.resize(length, 0);
+        if word == b"NOT" {
             value.iter_mut().for_each(|byte| *byte = !*byte);
         }
-        values.for_each(|other| combine(&mut value, &other));
         stage.replace_string(arguments.at(2), &value)?;
         encode::integer(out, length as i64);
         Ok(())

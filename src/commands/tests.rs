@@ -15,6 +15,8 @@ mod streams;
 mod taking;
 mod transactions;
 
+use shards::command::KEY_BYTES_MAX;
+
 use crate::commands::table::{COMMANDS, CommandSpec, LISTENS};
 use crate::session::PortKind;
 use crate::session::tests::Rig;
@@ -79,5 +81,34 @@ fn every_command_answers_exactly_once() {
                 assert!(rest.is_empty(), "{} {reply}", spec.name);
             }
         }
+    }
+}
+
+#[test]
+fn every_command_answers_with_more_than_a_key_may_have_in_any_place() {
+    let long = vec![b'k'; KEY_BYTES_MAX + 1];
+    for spec in COMMANDS {
+        let wanted = usize::from(spec.arity.unsigned_abs());
+        for (count, other) in [(wanted, "1"), (wanted + 1, "1"), (wanted, "LEFT")] {
+            for place in 1..count {
+                let mut request = vec![spec.name.as_bytes()];
+                request.resize(count, other.as_bytes());
+                request[place] = &long;
+                assert!(!Rig::new(PortKind::AnyCore).request(&request).is_empty(), "{}", spec.name);
+            }
+        }
+    }
+}
+
+#[test]
+fn very_many_short_names_are_refused() {
+    for (words, name, count) in [
+        (["COMMAND", "INFO"], "cluster", 1_025),
+        (["COMMAND", "DOCS"], "cluster", 1_025),
+        (["PUBSUB", "NUMSUB"], "", 100_000),
+    ] {
+        let mut request = words.map(str::as_bytes).to_vec();
+        request.resize(2 + count, name.as_bytes());
+        assert!(Rig::new(PortKind::AnyCore).request(&request).starts_with("-ERR"), "{words:?}");
     }
 }

@@ -116,7 +116,10 @@ impl Asked {
 
 /// What a call takes, in bytes.
 pub fn bytes_of(call: &Call) -> usize {
-    CALL_BYTES + call.names.iter().map(Bytes::len).sum::<usize>() + call.message.len()
+    let names_bytes: usize = call.names.iter().map(Bytes::len).sum();
+    // A million names of no length take memory, too.
+    let further_bytes = call.names.len().saturating_sub(1) * size_of::<Bytes>();
+    CALL_BYTES + names_bytes + further_bytes + call.message.len()
 }
 
 /// A message for a channel.

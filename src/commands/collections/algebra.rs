@@ -9,7 +9,7 @@
 
 use std::collections::hash_map::Entry;
 
-use ahash::AHashMap;
+use ahash::{AHashMap, AHashSet};
 use proto::resp::request::Arguments;
 use proto::resp::{Version, encode, parse_integer};
 use shards::collections::{
@@ -200,12 +200,15 @@ impl Combination {
         members: &mut Members<'_>,
         others: &[Source<'_>],
     ) -> Result<(), &'static str> {
+        if self.how == How::Difference {
+            return subtract(stage, members, others);
+        }
         for other in others {
             let mut scores = other.scores(stage, members)?.into_iter();
             members.retain_mut(|(_, score)| {
                 let more = scores.next().flatten();
                 *score = more.map_or(*score, |more| self.aggregate.of(*score, more));
-                more.is_some() == (self.how == How::Intersection)
+                more.is_some()
             });
         }
         Ok(())
@@ -264,6 +267,36 @@ impl Combination {
             Ok(())
         })
     }
+}
+
+/// Keeps the members that none of `others` has. Small ones in a row are taken together: to go
+/// through all members for each of hundreds would take seconds.
+fn subtract(
+    stage: &mut Stage<'_>,
+    members: &mut Members<'_>,
+    mut others: &[Source<'_>],
+) -> Result<(), &'static str> {
+    while let Some(first) = others.first() {
+        let (mut read, mut length) = (Vec::new(), 0);
+        while let Some(other) = others.get(read.len())
+            && length + other.length < members.len()
+            && let Ok(all) = other.read(stage)
+        {
+            read.push(all);
+            length += other.length;
+        }
+        if read.is_empty() {
+            let mut scores = first.scores(stage, members)?.into_iter();
+            members.retain(|_| scores.next().flatten().is_none());
+        } else {
+            let all = others.iter().zip(&read).flat_map(|(other, all)| other.members(all));
+            let mut names = AHashSet::with_capacity(length);
+            names.extend(all.map(|(name, _)| name));
+            members.retain(|(name, _)| !names.contains(name));
+        }
+        others = &others[read.len().max(1)..];
+    }
+    Ok(())
 }
 
 /// Lets a key have these elements and nothing else.

@@ -6,7 +6,7 @@
 use proto::resp::request::Arguments;
 use shards::collections::{Action, Call, Elements, Kind, push_element};
 use shards::command::{Command, Operation};
-use shards::transaction::together;
+use shards::transaction::{TRANSACTION_BYTES_MAX, together};
 
 use super::Form;
 use crate::commands::render::Shape;
@@ -34,7 +34,7 @@ impl Ends {
         Some(Ends { from_front: is_front(3)?, to_front: is_front(4)? })
     }
 
-    /// The commands of the transaction that moves an element.
+    /// The commands of the transaction that moves an element. The keys were checked.
     pub(crate) fn commands(self, from: &[u8], to: &[u8]) -> Vec<u8> {
         let end = |is_front| if is_front { Action::FRONT } else { 0 };
         let take = Call { options: end(self.from_front), ..Call::new(Kind::List, Action::Move) };
@@ -76,6 +76,9 @@ pub(crate) fn request_movement(
 
 fn move_between(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>, ends: Ends) {
     let keys = [arguments.at(1), arguments.at(2)];
+    if !keys.iter().all(|key| execution.check_key(key)) {
+        return;
+    }
     let commands = ends.commands(keys[0], keys[1]);
     request_movement(execution, keys, &commands, Form::One);
 }
@@ -96,6 +99,13 @@ pub(crate) fn move_to_front(execution: &mut Execution<'_, '_>, arguments: Argume
 /// SMOVE source destination member
 pub(crate) fn move_member(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>) {
     let keys = [arguments.at(1), arguments.at(2)];
+    if !keys.iter().all(|key| execution.check_key(key)) {
+        return;
+    }
+    // With the head of its call, the longest argument would not even be a command.
+    if arguments.at(3).len() > TRANSACTION_BYTES_MAX {
+        return execution.error(errors::TRANSACTION_TOO_LARGE);
+    }
     let mut member = Vec::new();
     push_element(&mut member, arguments.at(3));
     let elements = Elements::of(&member);

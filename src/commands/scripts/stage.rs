@@ -104,7 +104,7 @@ pub struct Stage<'f> {
     has_missed: bool,
     /// Whether a key was given a date to expire at.
     has_dates: bool,
-    /// What the command under way has read of collections, in bytes.
+    /// What the command under way has read, in bytes.
     asked_bytes: usize,
     /// What the last script has published.
     pub calls: Vec<Call>,
@@ -255,7 +255,7 @@ impl<'f> Stage<'f> {
         self.asked_bytes = 0;
         let played = native.run(self, parser.arguments(&job.request), job.version, &mut reply);
         let failure = match played {
-            Ok(()) if !self.is_full(b"") => return Ok(reply),
+            Ok(()) if !self.is_overfull(b"") => return Ok(reply),
             Ok(()) => Failure::TooLarge,
             Err(text) => Failure::Error(text.to_owned()),
         };
@@ -284,7 +284,7 @@ impl<'f> Stage<'f> {
     /// The string that a key has; empty where there is none.
     ///
     /// # Errors
-    /// The text of an error reply, if it has a collection.
+    /// The text of an error reply, if it has a collection, or the command has read too much.
     pub fn string(&mut self, key: &[u8]) -> Result<Vec<u8>, &'static str> {
         let command = Command { key, operation: Operation::Get { peek: true } };
         let stamp = self.store.stamp();
@@ -292,7 +292,12 @@ impl<'f> Stage<'f> {
             ReadOutcome::Done(outcome) if Kind::of_flags(outcome.flags).is_some() => {
                 Err(errors::WRONG_KIND)
             }
-            ReadOutcome::Done(outcome) => Ok(outcome.value.unwrap_or_default().to_vec()),
+            ReadOutcome::Done(outcome) => {
+                let value = outcome.value.unwrap_or_default();
+                self.asked_bytes += value.len();
+                let is_allowed = self.asked_bytes <= FOUND_BYTES_MAX;
+                is_allowed.then(|| value.to_vec()).ok_or(errors::READS_TOO_MUCH)
+            }
             ReadOutcome::Due => Ok(Vec::new()),
         }
     }
@@ -493,7 +498,13 @@ impl<'f> Stage<'f> {
     /// Whether there is no room for what another command may write. One more always fits, but for
     /// one with very many keys.
     fn is_full(&self, request: &[u8]) -> bool {
-        self.found.len() + self.outcomes.len() >= TRANSACTION_COMMANDS_MAX
+        self.found.len() + self.outcomes.len() == TRANSACTION_COMMANDS_MAX
+            || self.is_overfull(request)
+    }
+
+    /// Whether a transaction cannot have what was written, and as many bytes as `request` more.
+    fn is_overfull(&self, request: &[u8]) -> bool {
+        self.found.len() + self.outcomes.len() > TRANSACTION_COMMANDS_MAX
             || self.searches.is_none()
             || self.effects.len() + request.len() > TRANSACTION_BYTES_MAX
             || self.published_bytes + request.len() > TRANSACTION_BYTES_MAX

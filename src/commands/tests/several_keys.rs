@@ -1,6 +1,8 @@
 //! MGET, MSET, DEL and EXISTS: one request for keys of a slot, and one for each key otherwise.
+//! And the limits of commands that combine keys.
 
 use proto::limits::REQUESTS_IN_FLIGHT_MAX;
+use shards::command::VALUE_BYTES_MAX;
 use shards::transaction::{TRANSACTION_BYTES_MAX, TRANSACTION_COMMANDS_MAX};
 
 use super::dialogue;
@@ -71,4 +73,54 @@ fn a_pipeline_has_about_as_many_keys_under_way_as_it_may_have_requests() {
     rig.exchange(&b"EXISTS k k\r\n".repeat(100));
     rig.feed(format!("MGET{}\r\n", " k".repeat(128)).repeat(100).as_bytes());
     assert_eq!(rig.requests.requests().len(), REQUESTS_IN_FLIGHT_MAX / 128);
+}
+
+#[test]
+fn commands_that_combine_keys_take_as_many_as_they_say_and_no_more() {
+    let mut rig = Rig::with_store();
+    let pairs = |count| (0..count).map(|key| format!(" {{k}}{key} v")).collect::<String>();
+    let refusal = format!("-{}\r\n", errors::TOO_MANY_KEYS);
+    assert_eq!(rig.command(&format!("MSETNX{}", pairs(513))), refusal);
+    assert_eq!(rig.command(&format!("MSETNX{}", pairs(512))), ":1\r\n");
+}
+
+#[test]
+fn strings_of_different_lengths_are_combined_as_if_they_ended_in_zeros() {
+    let mut rig = Rig::with_store();
+    rig.command("MSET {k}short 3 {k}long 567");
+    for (how, value) in [("AND", "1\0\0"), ("OR", "767"), ("XOR", "\x0667")] {
+        for keys in ["{k}short {k}long", "{k}long {k}short"] {
+            assert_eq!(rig.command(&format!("BITOP {how} {{k}} {keys}")), ":3\r\n");
+            assert_eq!(rig.command("GET {k}"), format!("$3\r\n{value}\r\n"), "{how} {keys}");
+        }
+    }
+    rig.command("BITOP AND {k} {k}long {k}absent {k}long");
+    assert_eq!(rig.command("GET {k}"), "$3\r\n\0\0\0\r\n");
+}
+
+#[test]
+fn a_string_counts_as_read_each_time_that_it_is_named() {
+    let mut rig = Rig::with_store();
+    rig.request(&[b"SET", b"k", &vec![b'v'; 1 << 20]]);
+    assert_eq!(rig.command(&format!("BITOP OR k{}", " k".repeat(16))), ":1048576\r\n");
+    let refusal = format!("-{}\r\n", errors::READS_TOO_MUCH);
+    assert_eq!(rig.command(&format!("BITOP OR k{}", " k".repeat(17))), refusal);
+}
+
+#[test]
+fn a_difference_leaves_out_what_smaller_and_larger_sets_have() {
+    let mut rig = Rig::with_store();
+    for set in ["first a b c d e", "small a", "large b v w x y z", "other a c"] {
+        rig.command(&format!("SADD {{k}}{set}"));
+    }
+    let all = "SDIFF {k}first {k}small {k}absent {k}large {k}other";
+    dialogue(&mut rig, &[(all, "*2 $1 d $1 e"), ("SDIFF {k}first {k}small {k}first", "*0")]);
+}
+
+#[test]
+fn a_member_as_long_as_the_longest_value_is_refused_a_move() {
+    let mut rig = Rig::with_store();
+    rig.facts.value_bytes_max = VALUE_BYTES_MAX;
+    let reply = rig.request(&[b"SMOVE", b"{k}a", b"{k}b", &vec![b'm'; VALUE_BYTES_MAX]]);
+    assert_eq!(reply, format!("-{}\r\n", errors::TRANSACTION_TOO_LARGE));
 }
