@@ -40,7 +40,8 @@ pub struct Place {
 /// How far a coordinate lies within its limits, in steps of which there are 2 to the [`BITS`].
 fn step(degrees: f64, [lowest, highest]: [f64; 2]) -> u64 {
     let share = (degrees - lowest) / (highest - lowest);
-    (share * (1_u64 << BITS) as f64) as u64
+    // The upper limit itself would be taken for the lower one.
+    ((share * (1_u64 << BITS) as f64) as u64).min(LAST_STEP)
 }
 
 /// The middle of a step.

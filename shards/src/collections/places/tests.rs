@@ -24,6 +24,15 @@ fn places_have_the_scores_and_names_that_others_know_them_by() {
 }
 
 #[test]
+fn the_corners_of_the_map_stay_where_they_are() {
+    for (longitude, latitude) in LONGITUDES.into_iter().zip(LATITUDES) {
+        let kept = Place::of_score(Place::new(longitude, latitude).expect("a place").score());
+        let error = (kept.longitude - longitude).abs() + (kept.latitude - latitude).abs();
+        assert!(error < 1e-5, "{kept:?}");
+    }
+}
+
+#[test]
 fn every_place_in_an_area_has_a_score_in_its_ranges() {
     let mut next = numbers(7);
     let mut found = 0;

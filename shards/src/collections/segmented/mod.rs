@@ -99,7 +99,15 @@ impl Segmented {
         if self.kind == Kind::Stream {
             return Some(self.packed_head());
         }
-        let mut packed = (self.len() as u32).to_le_bytes().to_vec();
+        // To find out by copying would be work that nobody is charged for.
+        let count = (self.len() as u32).to_le_bytes();
+        let mut bytes = count.len();
+        let fits = self.records.visit(0..self.len(), |body| {
+            bytes += body.len();
+            bytes <= bytes_max
+        });
+        let mut packed = fits.then(|| Vec::with_capacity(bytes))?;
+        packed.extend_from_slice(&count);
         self.records.copy(0..self.len(), &mut packed, bytes_max).then_some(packed)
     }
 
