@@ -206,9 +206,7 @@ pub fn dispatch(
         Err(status) => return refuse(echo, status, status.text(), connection, context),
     };
     if settings.needs_password && !is_open_to_all(&request.command) {
-        // As memcached does it.
-        refuse(echo, AUTH_ERROR, AUTH_ERROR.text(), connection, context);
-        return connection.close_after_replies();
+        return send_away(echo, connection, context);
     }
     connection.replies.set_read_from(extras.read_from);
     if let Command::Store { flags, .. } = request.command
@@ -335,6 +333,12 @@ pub fn refuse(
 ) {
     context.counters.refused += 1;
     connection.replies.answer(context.buffers, |out| echo.error(out, status, text.as_bytes()));
+}
+
+/// Answers a request that needs the password, and ends the connection, as memcached does.
+pub fn send_away(echo: Echo, connection: &mut Connection, context: &mut SessionContext<'_>) {
+    refuse(echo, AUTH_ERROR, AUTH_ERROR.text(), connection, context);
+    connection.close_after_replies();
 }
 
 /// The engine's command for a request about one key, with what its success is answered with.

@@ -9,7 +9,7 @@
 
 use std::num::NonZeroU16;
 
-use proto::memcached::{Echo, FrameError, Limits, ParsedRequest, parse_request};
+use proto::memcached::{Echo, FrameError, Limits, ParsedRequest, Refusal, parse_request};
 
 use super::{BATCH_BYTES_MAX, Connection, Received};
 use crate::commands::authentication::{UNKNOWN_ARGUMENT_BYTES_MAX, UNKNOWN_OWED_BYTES_MAX};
@@ -84,8 +84,13 @@ impl BinaryState {
                 Ok(ParsedRequest::Refused { echo, refusal, length }) => {
                     self.skip = length;
                     commands += 1;
-                    let text = refusal.to_string();
                     let echo = Echo { mark: self.settings.mark(context.now.monotonic), ..echo };
+                    // The limit for strangers is not what this client has to be told of.
+                    if self.settings.needs_password && refusal == Refusal::ValueTooLong {
+                        binary::send_away(echo, connection, context);
+                        continue;
+                    }
+                    let text = refusal.to_string();
                     binary::refuse(echo, refusal.status(), &text, connection, context);
                 }
                 Err(error) => {

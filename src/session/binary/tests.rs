@@ -663,9 +663,11 @@ fn who_has_not_shown_the_password_is_sent_away() {
         harness
     };
     let authenticate = |data| Command::SaslAuth { mechanism: b"PLAIN", data };
-    let mut harness = guarded();
-    assert_eq!(harness.ask(Request::new(get(b"k"), 1)).status, Wire::AUTH_ERROR);
-    assert!(harness.session.is_closing() && harness.seen.is_empty());
+    for command in [get(b"k"), store(StoreMode::Set, b"k", &[7; 5_000])] {
+        let mut harness = guarded();
+        assert_eq!(harness.ask(Request::new(command, 1)).status, Wire::AUTH_ERROR);
+        assert!(harness.session.is_closing() && harness.seen.is_empty());
+    }
     let mut harness = guarded();
     for (command, status) in [
         (Command::Version, Wire::OK),
