@@ -23,7 +23,7 @@ impl Backlog {
         *self = Backlog { bytes, since: now };
     }
 
-    /// So many bytes were received.
+    /// So many bytes have left the socket.
     pub fn shrink(&mut self, received: usize) {
         self.bytes = self.bytes.saturating_sub(received);
     }

@@ -567,8 +567,7 @@ impl Client {
             }
             // It stays behind while the engine answers what it has under way.
             Next::Resumed if !self.session.waits_for_client() => self.backlog = Backlog::default(),
-            // With TLS fewer bytes are received than lay on the socket. How long the others take
-            // may be up to the client.
+            // It has caught up, or how long it waits may be up to the client.
             Next::Readable | Next::Resumed | Next::ResumedOrReadable | Next::ResumedWithin(_) => {
                 (self.backlog, self.shedding) = Default::default();
             }
@@ -657,7 +656,7 @@ impl Client {
         match self.input.receive_up_to(room_bytes, &source, lent.scratch, parser) {
             Ok(Received { transfer: Transfer::Bytes(count), filled }) => {
                 self.note_progress(count, lent.context.counters.commands > commands, lent);
-                self.backlog.shrink(count);
+                self.backlog.shrink(self.stream.taken_bytes(count));
                 // Where more waits, the others on this core get their turn first.
                 let has_more = filled || self.is_blocked || self.held.is_some();
                 self.held.take_if(|held| held.is_empty());

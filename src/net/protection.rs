@@ -186,7 +186,10 @@ impl Carrier for Socket<'_> {
         // SAFETY: initialized bytes are as good as others, and nothing is taken out of them.
         let buffer = unsafe { &mut *(std::ptr::from_mut(buffer) as *mut [MaybeUninit<u8>]) };
         let transfer = self.stream.receive_as_it_is(buffer)?;
-        self.has_taken_any = matches!(transfer, Transfer::Bytes(_));
+        if let Transfer::Bytes(count) = transfer {
+            self.has_taken_any = true;
+            self.stream.encrypted_bytes.update(|bytes| bytes.saturating_add(count as u32));
+        }
         self.has_more = transfer == Transfer::Bytes(length);
         Ok(transfer)
     }

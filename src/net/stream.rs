@@ -8,7 +8,7 @@
 //!
 //! It keeps no buffers and does not retry; EINTR alone is retried here.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
 use std::net::{Shutdown, SocketAddr};
@@ -76,6 +76,8 @@ pub struct Stream {
     /// How it learns that there is something to receive, or room to send. Dropped after the socket.
     pub(super) registration: Registration,
     protection: Option<Box<RefCell<Protection>>>,
+    /// What the protection has taken off the socket since [`Stream::taken_bytes`].
+    pub(super) encrypted_bytes: Cell<u32>,
 }
 
 impl Transport for Stream {
@@ -114,7 +116,7 @@ impl Stream {
     /// If the set does not take it.
     pub fn new(socket: Socket, set: &Rc<ReadySet>) -> io::Result<Self> {
         let registration = set.register(&socket)?;
-        Ok(Stream { socket, registration, protection: None })
+        Ok(Stream { socket, registration, protection: None, encrypted_bytes: Cell::new(0) })
     }
 
     /// The same with protection, before anything was received or sent.
@@ -239,7 +241,13 @@ impl Stream {
         waiting + self.received_ahead_bytes()
     }
 
-    /// How many of those are on this side of the kernel.
+    /// By how many of those it has gone on, where a receive has just brought `count` bytes. With TLS
+    /// that is more: a short record is half made of header and tag.
+    pub fn taken_bytes(&self, count: usize) -> usize {
+        if self.is_plain() { count } else { self.encrypted_bytes.take() as usize }
+    }
+
+    /// How many unread bytes are on this side of the kernel.
     pub fn received_ahead_bytes(&self) -> usize {
         self.registration.arrived_bytes()
     }

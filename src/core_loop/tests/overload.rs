@@ -1,6 +1,7 @@
 //! Who asks too much: what waits for a later turn, and what is refused where `shed_after` is set.
 
 use std::io::Write;
+use std::mem::MaybeUninit;
 use std::net::TcpStream;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use crate::core_loop::table::ConnectionId;
 use crate::core_loop::turn::{FollowUps, TURN_REQUESTS_MAX};
 use crate::net::protection::Protection;
 use crate::net::runtime::{ExecutorSettings, on_an_executor, start_executor};
+use crate::net::stream::{Transfer, Transport as _};
 
 #[test]
 fn who_stays_behind_is_refused_until_he_has_caught_up_and_is_served_then() {
@@ -193,6 +195,23 @@ fn who_encrypts_is_refused_until_he_has_caught_up() {
         let (id, mut far) = open_encrypted(&shared);
         let writes = [set("k", "v").repeat(1_100), set("k", &"v".repeat(200)).repeat(2_000)];
         assert_eq!(shed(&shared, (id, &mut far), writes, 3_100), (Next::Readable, 0));
+    });
+}
+
+#[test]
+fn what_waited_on_an_encrypted_socket_is_counted_off_as_it_lay_there() {
+    on_an_executor(|| async {
+        let shared = Plan::single().assemble().shared;
+        let (id, mut far) = open_encrypted(&shared);
+        let stream = shared.state.borrow().clients.get(id).expect("it is open").stream();
+        stream.taken_bytes(0);
+        // Each in a record of its own, which adds a header, a type and a tag.
+        let (request, record_bytes) = (get("k"), get("k").len() + 5 + 1 + 16);
+        (0..10).for_each(|_| far.write_all(&request).expect("written"));
+        wait_until("they have arrived", || stream.unread_bytes() == 10 * record_bytes);
+        let received = stream.receive(&mut [MaybeUninit::uninit(); 1_000]).expect("received");
+        assert_eq!(received, Transfer::Bytes(10 * request.len()));
+        assert_eq!(stream.taken_bytes(10 * request.len()), 10 * record_bytes);
     });
 }
 
