@@ -115,11 +115,13 @@ impl Trace {
         let mut numbers = HashTable::new();
         let mut times = Timestamps::default();
         let mut requests = Requests::new(input);
-        while let Some(request) = requests.next_request()? {
+        while let Some(request) = requests.next_request().transpose() {
+            // What lies behind the cut need not be right: a copy may end within a line.
             if trace.requests >= requests_max.min(TRACE_REQUESTS_MAX) {
                 trace.is_cut = true;
                 break;
             }
+            let request = request?;
             let line = request.line;
             let due_ns = times.take(request.timestamp_s);
             if times.went_back {
@@ -398,6 +400,7 @@ mod tests {
             let trace = read(lines, requests_max).expect("a trace");
             assert_eq!((trace.requests(), trace.is_cut()), (requests, is_cut));
         }
+        assert!(read(&format!("{lines}3,d"), 3).expect("the torn line is left out").is_cut());
     }
 
     #[test]
