@@ -212,16 +212,15 @@ fn read_log(directory: &Path, config: &CoreConfig) -> io::Result<(Found, u64)> {
         maps.push((segment, map));
     }
     let bytes = maps.iter().map(|(_, map)| map.len() as u64).sum();
-    for (segment, map) in &maps {
-        if let Err(error) = bring_in(map) {
-            // That says nothing against the log.
-            if error.kind() == io::ErrorKind::OutOfMemory {
-                return Err(error);
-            }
-            let reason = format!("segment {} cannot be read: {error}", segment.number);
-            return Ok((Found::Damaged(reason), bytes));
-        }
-    }
+    let mut is_short_of_memory = false;
+    // One by one, since what was brought in first may have to make room for the rest.
+    let fetch = |place: usize| {
+        let (SegmentName { number, .. }, map) = &maps[place];
+        bring_in(map).map_err(|error| {
+            is_short_of_memory = error.kind() == io::ErrorKind::OutOfMemory;
+            ReadError::Damaged(format!("segment {number} cannot be read: {error}"))
+        })
+    };
     let parts: Vec<_> = maps
         .iter()
         .map(|(SegmentName { number, bytes, .. }, map)| Segment {
@@ -230,7 +229,10 @@ fn read_log(directory: &Path, config: &CoreConfig) -> io::Result<(Found, u64)> {
             bytes: map,
         })
         .collect();
-    let found = match wal::read(config.log, &parts).and_then(|log| log.restore(config)) {
+    let log = wal::read_fetching(config.log, &parts, fetch);
+    let found = match log.and_then(|log| log.restore(config)) {
+        // That says nothing against the log.
+        Err(_) if is_short_of_memory => return Err(io::ErrorKind::OutOfMemory.into()),
         Ok(recovered) => Found::Sound(recovered),
         Err(ReadError::Foreign(found)) => Found::Foreign(difference(&found, &config.log)),
         Err(error @ ReadError::OtherFormat(..)) => Found::OtherFormat(error),

@@ -349,8 +349,10 @@ impl Store {
     }
 
     /// Makes room in the table for as many new keys, before a log with about as many commands is
-    /// applied. It leaves no trace in what is replicated.
+    /// applied, or for as many as its limit has room for. It leaves no trace in what is replicated.
     pub fn expect_keys(&mut self, count: usize) {
+        let room = self.bytes_max.saturating_sub(self.bytes) / accounted_bytes(1, 0, false, false);
+        let count = count.min(room as usize);
         let keys = StoredKeys { entries: &self.entries, secret: self.key_secret };
         self.table.reserve(self.table.len() + count, &keys);
     }

@@ -46,7 +46,7 @@ mod writer;
 
 pub use crate::raft_log::EntryRef;
 pub use record::{ReplicaRecord, Stage};
-pub use recovery::{Log, ReadError, Recovered, RecoveredReplica, Segment, read};
+pub use recovery::{Log, ReadError, Recovered, RecoveredReplica, Segment, read, read_fetching};
 pub use writer::{BatchNumber, CheckpointHead, Writer, rewrite};
 
 use crate::defect::{self, Defect};

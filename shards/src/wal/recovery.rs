@@ -5,8 +5,11 @@
 //! the entries behind it that are known to be committed. What is not known to be committed stays
 //! in the Raft log. Nothing here trusts the disk: what makes no sense is damage, and damage is
 //! said and not repaired.
+//!
+//! All stores are built together, segment by segment. A log is about three times as large as they
+//! are and seldom fits into memory beside them: one after the other, each would read all of it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque, btree_map};
 
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState};
 
@@ -64,12 +67,19 @@ struct Checkpoint<'a> {
     chunks: Vec<&'a [u8]>,
 }
 
+/// An entry, and the number of the segment that it lies in.
+#[derive(Debug)]
+struct Logged<'a> {
+    entry: EntryRef<'a>,
+    segment: u64,
+}
+
 /// What a log holds of one shard.
 #[derive(Debug, Default)]
 struct ShardLog<'a> {
     record: Option<ReplicaRecord>,
     hard_state: HardState,
-    entries: VecDeque<EntryRef<'a>>,
+    entries: VecDeque<Logged<'a>>,
     checkpoint: Option<Checkpoint<'a>>,
     unfinished: Option<Checkpoint<'a>>,
     /// The segment of its first record.
@@ -171,6 +181,19 @@ fn frame_at<'a>(segment: &Segment<'a>, offset: usize, known_watermark: u32) -> O
 /// # Errors
 /// If it is another's, or if something that was durable is missing or damaged.
 pub fn read<'a>(identity: LogIdentity, segments: &[Segment<'a>]) -> Result<Log<'a>, ReadError> {
+    read_fetching(identity, segments, |_| Ok(()))
+}
+
+/// The same where the segments are on a disk: `fetch` is told the place of each before it is
+/// looked at.
+///
+/// # Errors
+/// As [`read`], and what `fetch` returns.
+pub fn read_fetching<'a>(
+    identity: LogIdentity,
+    segments: &[Segment<'a>],
+    mut fetch: impl FnMut(usize) -> Result<(), ReadError>,
+) -> Result<Log<'a>, ReadError> {
     let mut log = Log {
         shards: BTreeMap::new(),
         segments: Vec::new(),
@@ -188,6 +211,9 @@ pub fn read<'a>(identity: LogIdentity, segments: &[Segment<'a>]) -> Result<Log<'
                 segment.created_bytes
             ));
         }
+        // The first frame of the next one tells where this one ends.
+        let wanted = if place == 0 { 0 } else { place + 1 }..segments.len().min(place + 2);
+        wanted.into_iter().try_for_each(&mut fetch)?;
         let before = expected;
         let goes_on = segments.get(place + 1).and_then(|next| frame_at(next, 0, log.watermark));
         let goes_on_with = goes_on.map(|frame| frame.sequence);
@@ -296,7 +322,7 @@ impl<'a> ShardLog<'a> {
             Record::HardState(state) => self.hard_state = state,
             Record::Entries(entries) => {
                 for entry in entries {
-                    self.take_entry(entry.ok_or("an entry is cut short")?);
+                    self.take_entry(segment, entry.ok_or("an entry is cut short")?);
                 }
             }
             Record::CheckpointBegin(begin) => {
@@ -333,14 +359,14 @@ impl<'a> ShardLog<'a> {
 
     /// Adds an entry; what stood at its index and after is gone. Where it does not join on to
     /// what is there, that is a rest of before a checkpoint, and of no use.
-    fn take_entry(&mut self, entry: EntryRef<'a>) {
-        while self.entries.back().is_some_and(|last| last.index >= entry.index) {
+    fn take_entry(&mut self, segment: u64, entry: EntryRef<'a>) {
+        while self.entries.back().is_some_and(|last| last.entry.index >= entry.index) {
             self.entries.pop_back();
         }
-        if self.entries.back().is_some_and(|last| last.index + 1 != entry.index) {
+        if self.entries.back().is_some_and(|last| last.entry.index + 1 != entry.index) {
             self.entries.clear();
         }
-        self.entries.push_back(entry);
+        self.entries.push_back(Logged { entry, segment });
     }
 
     fn finish(&mut self, checkpoint: Checkpoint<'a>) {
@@ -351,7 +377,7 @@ impl<'a> ShardLog<'a> {
         if self.record.as_ref().is_some_and(|known| known.id != checkpoint.begin.id) {
             self.hard_state = HardState::default();
         }
-        while self.entries.front().is_some_and(|first| first.index <= applied) {
+        while self.entries.front().is_some_and(|first| first.entry.index <= applied) {
             self.entries.pop_front();
         }
         let formation = checkpoint.begin.formation.clone();
@@ -361,8 +387,8 @@ impl<'a> ShardLog<'a> {
         self.checkpoint = Some(checkpoint);
     }
 
-    /// Builds the replica.
-    fn restore(&self, config: &CoreConfig) -> Result<Option<RecoveredReplica>, String> {
+    /// Builds the replica as it was before its entries.
+    fn begin(&self, config: &CoreConfig) -> Result<Replay, String> {
         let Some(record) = self.record.clone() else {
             return Err("it has records, but no replica".into());
         };
@@ -394,8 +420,8 @@ impl<'a> ShardLog<'a> {
             store: Box::new(store),
             is_damaged: self.checkpoint.as_ref().is_some_and(|known| known.begin.is_damaged),
         };
-        let last = self.entries.back().map_or(applied.0.0, |last| last.index);
-        let first = self.entries.front().map_or(applied.0.0 + 1, |first| first.index);
+        let last = self.entries.back().map_or(applied.0.0, |last| last.entry.index);
+        let first = self.entries.front().map_or(applied.0.0 + 1, |first| first.entry.index);
         if first != applied.0.0 + 1 {
             return Err(format!("entries begin at {first} behind index {}", applied.0));
         }
@@ -408,9 +434,26 @@ impl<'a> ShardLog<'a> {
                 hard_state.commit
             ));
         }
-        replica.replay(&self.entries)?;
-        Ok(Some(replica))
+        replica.store.expect_keys(new_keys_at_most(&self.entries, replica.hard_state.commit));
+        Ok(Replay { replica, taken: 0 })
     }
+
+    /// Goes on with the entries that lie in the segments up to `segment`.
+    fn replay(&self, replay: &mut Replay, segment: u64) -> Result<(), String> {
+        let rest = self.entries.range(replay.taken..);
+        for logged in rest.take_while(|logged| logged.segment <= segment) {
+            replay.replica.replay(&logged.entry)?;
+            replay.taken += 1;
+        }
+        Ok(())
+    }
+}
+
+/// A replica that is being built.
+struct Replay {
+    replica: RecoveredReplica,
+    /// How many of its entries it has been given.
+    taken: usize,
 }
 
 fn restore_store(checkpoint: &Checkpoint<'_>, settings: StoreSettings) -> Result<Store, String> {
@@ -436,34 +479,30 @@ impl RecoveredReplica {
         }
     }
 
-    /// Applies the entries that are known to be committed; keeps the rest.
-    fn replay(&mut self, entries: &VecDeque<EntryRef<'_>>) -> Result<(), String> {
-        let epoch = self.formation().map_or(0, |formation| formation.epoch);
-        self.store.expect_keys(new_keys_at_most(entries, self.hard_state.commit));
-        for entry in entries {
-            if entry.index > self.hard_state.commit {
-                self.entries.push(entry.to_entry());
-                continue;
-            }
-            match entry.entry_type {
-                EntryType::EntryNormal if entry.data.is_empty() => {}
-                EntryType::EntryNormal => self.replay_commands(epoch, entry)?,
-                EntryType::EntryConfChange => {
-                    let change: ConfChange = prost_011::Message::decode(entry.data)
-                        .map_err(|error| format!("entry {}: {error}", entry.index))?;
-                    change_members(&mut self.conf_state, &change);
-                }
-                EntryType::EntryConfChangeV2 => {
-                    return Err(format!("entry {} changes several members", entry.index));
-                }
-            }
-            self.applied = (Index(entry.index), Term(entry.term));
+    /// Applies the next entry if it is known to be committed; keeps it otherwise.
+    fn replay(&mut self, entry: &EntryRef<'_>) -> Result<(), String> {
+        if entry.index > self.hard_state.commit {
+            self.entries.push(entry.to_entry());
+            return Ok(());
         }
-        self.store.expect_no_more_keys();
+        match entry.entry_type {
+            EntryType::EntryNormal if entry.data.is_empty() => {}
+            EntryType::EntryNormal => self.replay_commands(entry)?,
+            EntryType::EntryConfChange => {
+                let change: ConfChange = prost_011::Message::decode(entry.data)
+                    .map_err(|error| format!("entry {}: {error}", entry.index))?;
+                change_members(&mut self.conf_state, &change);
+            }
+            EntryType::EntryConfChangeV2 => {
+                return Err(format!("entry {} changes several members", entry.index));
+            }
+        }
+        self.applied = (Index(entry.index), Term(entry.term));
         Ok(())
     }
 
-    fn replay_commands(&mut self, epoch: u64, entry: &EntryRef<'_>) -> Result<(), String> {
+    fn replay_commands(&mut self, entry: &EntryRef<'_>) -> Result<(), String> {
+        let epoch = self.formation().map_or(0, |formation| formation.epoch);
         let reader = EntryReader::new(entry.data)
             .map_err(|error| format!("entry {} cannot be read: {error}", entry.index))?;
         upkeep::replay(&mut self.store, &reader, epoch, Index(entry.index));
@@ -507,11 +546,12 @@ impl RecoveredReplica {
 
 /// About how many commands there are in the entries up to `commit`, by a sample of them. Bounded
 /// by their bytes, so that what is reserved for it is less than a quarter of the log.
-fn new_keys_at_most(entries: &VecDeque<EntryRef<'_>>, commit: u64) -> usize {
-    let committed = || entries.iter().take_while(|entry| entry.index <= commit);
+fn new_keys_at_most(entries: &VecDeque<Logged<'_>>, commit: u64) -> usize {
+    let all = || entries.iter().map(|logged| &logged.entry);
+    let committed = || all().take_while(|entry| entry.index <= commit);
     let bytes: usize = committed().map(|entry| entry.data.len()).sum();
     let (mut sample_bytes, mut sample_commands) = (0, 0);
-    for entry in entries.iter().step_by(entries.len() / SAMPLED_ENTRIES + 1) {
+    for entry in all().step_by(entries.len() / SAMPLED_ENTRIES + 1) {
         let commands = EntryReader::new(entry.data).map_or(0, |reader| reader.work());
         sample_commands += commands;
         sample_bytes += entry.data.len();
@@ -543,16 +583,25 @@ impl Log<'_> {
     /// # Errors
     /// If what the log holds does not fit together.
     pub fn restore(&self, config: &CoreConfig) -> Result<Recovered, ReadError> {
-        let mut replicas = BTreeMap::new();
-        for (&shard, known) in &self.shards {
-            match known.restore(config) {
-                Ok(Some(replica)) => {
-                    replicas.insert(shard, replica);
-                }
-                Ok(None) => {}
-                Err(what) => return damaged(format!("shard {shard}: {what}")),
+        let mut replays = BTreeMap::new();
+        for &(segment, _) in &self.segments {
+            for (&shard, known) in self.shards.iter().filter(|(_, known)| known.start <= segment) {
+                let damage = |what| ReadError::Damaged(format!("shard {shard}: {what}"));
+                let replay = match replays.entry(shard) {
+                    btree_map::Entry::Occupied(begun) => begun.into_mut(),
+                    btree_map::Entry::Vacant(new) => {
+                        new.insert(known.begin(config).map_err(damage)?)
+                    }
+                };
+                known.replay(replay, segment).map_err(damage)?;
             }
         }
+        assert_eq!(replays.len(), self.shards.len(), "a shard begins behind the last segment");
+        let finish = |(shard, Replay { mut replica, .. })| {
+            replica.store.expect_no_more_keys();
+            (shard, replica)
+        };
+        let replicas = replays.into_iter().map(finish).collect();
         Ok(Recovered {
             replicas,
             starts: self.shards.iter().map(|(&shard, known)| (shard, known.start)).collect(),

@@ -78,7 +78,13 @@ impl Files {
             .iter()
             .map(|(&number, bytes)| Segment { number, created_bytes: bytes.len() as u64, bytes })
             .collect();
-        read(IDENTITY, &segments)?.restore(&config())
+        let mut fetched = Vec::new();
+        let log = read_fetching(IDENTITY, &segments, |place| {
+            fetched.push(place);
+            Ok(())
+        })?;
+        assert!(fetched.into_iter().eq(0..segments.len()), "each is fetched once, in order");
+        log.restore(&config())
     }
 }
 
