@@ -185,8 +185,9 @@ fn warn_of_small_disk(logs: &NodeLogs, config: &NodeConfig) {
     // The limits are replicated state, and may have been changed since the cluster was new.
     let memory_bytes = if logs.replicas() == 0 { config.memory_bytes } else { logs.limit_bytes() };
     let directories: Vec<_> = logs.cores.iter().map(|core| core.directory.as_path()).collect();
+    let shards = config.placement().replicas_per_node_max();
     if let Some(Shortfall { room_bytes, needed_bytes }) =
-        room::shortfall(&directories, memory_bytes, config.segment_bytes)
+        room::shortfall(&directories, shards, memory_bytes, config.segment_bytes)
     {
         tracing::warn!(
             room_bytes,

@@ -150,6 +150,10 @@ impl SegmentFiles {
             }
             None => {}
         }
+        // Spares are what an operator removes first from a disk that fills up.
+        while self.spares.last().is_some_and(|spare| is_gone(spare)) {
+            self.spares.pop();
+        }
         let spare = match self.spares.last() {
             Some(spare) if bytes == self.segment_bytes => spare.clone(),
             _ => self.make_spare_in_place_of_others(bytes, blocks)?,
@@ -172,13 +176,13 @@ impl SegmentFiles {
         {
             let SegmentName { number, bytes, path } = first.get().clone();
             let spares_max = SPARES_MIN.max(self.segments.range(before..).count());
-            if bytes == self.segment_bytes && self.spares.len() < spares_max {
+            if bytes == self.segment_bytes && self.spares.len() < spares_max && !is_gone(&path) {
                 let spare = self.spare_path("");
                 fs::rename(&path, &spare)?;
                 self.next_spare += 1;
                 self.spares.push(spare);
             } else {
-                fs::remove_file(&path)?;
+                remove_unless_gone(&path)?;
             }
             self.segments.remove(&number);
             released += 1;
@@ -211,7 +215,7 @@ impl SegmentFiles {
     fn make_spare_in_place_of_others(&mut self, bytes: u64, blocks: Blocks) -> io::Result<PathBuf> {
         loop {
             match (self.make_spare(bytes, blocks), self.spares.last()) {
-                (Err(error), Some(other)) if is_full(&error) => fs::remove_file(other)?,
+                (Err(error), Some(other)) if is_full(&error) => remove_unless_gone(other)?,
                 (made, _) => return made,
             }
             self.spares.pop();
@@ -234,6 +238,17 @@ impl SegmentFiles {
 /// Whether an error says that there is no room on the disk, which may come back.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+fn is_gone(path: &Path) -> bool {
+    matches!(path.try_exists(), Ok(false))
+}
+
+fn remove_unless_gone(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
 }
 
 /// Makes a file with so many zero bytes, and syncs it.
@@ -381,6 +396,18 @@ mod tests {
         assert_eq!(files.release(2).expect("a release"), 1);
         assert_eq!((files.segments(), files.spares()), (1, 0));
         assert_eq!(names(directory.path()), ["0000000002-65536.log"]);
+    }
+
+    #[test]
+    fn files_that_are_not_needed_may_be_removed_by_somebody_else() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut files = open(directory.path());
+        let paths = [1, 2, 3, 4].map(|number| files.provide(number, BYTES, Blocks::Filled));
+        fs::remove_file(paths[0].as_ref().expect("room")).expect("removed");
+        assert_eq!(files.release(4).expect("a release"), 3);
+        files.spares.iter().for_each(|spare| fs::remove_file(spare).expect("removed"));
+        files.provide(5, BYTES, Blocks::Filled).expect("a new file");
+        assert_eq!((files.segments(), files.spares()), (2, 0));
     }
 
     #[test]
