@@ -16,7 +16,7 @@ use socket2::Socket;
 use super::lives::Unwelcome;
 use super::outbound::receive_some;
 use super::reader::{read_bulk_lane, read_turn_lane};
-use super::{SILENCE_DEADLINE, address, endpoint};
+use super::{BULK_DEADLINE, SILENCE_DEADLINE, address, endpoint};
 use crate::certificates::Certificates;
 use crate::core_loop::Shared;
 use crate::net::stream::{Stream, Transfer, Transport};
@@ -69,6 +69,10 @@ pub async fn serve_peer(shared: Rc<Shared>, socket: Socket) {
         }
         Purpose::Invitation => {}
         Purpose::Bulk => {
+            // It is idle for hours, and with the short deadline one lost probe would end the link.
+            if stream.give_up_after(BULK_DEADLINE).is_err() {
+                return;
+            }
             shared.state.borrow_mut().peers.admit_bulk(from, stream.clone());
             read_bulk_lane(&shared, from, &stream).await;
         }

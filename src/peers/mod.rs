@@ -48,6 +48,11 @@ use writer::{Writer, Written};
 
 /// How long a host may acknowledge nothing until its connections are given up.
 pub const SILENCE_DEADLINE: Duration = Duration::from_secs(2);
+/// How long there may be no room in a connection, and how long that for bulk may stand still. The
+/// kernels at both ends tell of room only when a good part of their buffers is free again, which is
+/// megabytes, and on a slow link, or with a slow peer, that takes long. A peer that is gone shows
+/// on the other connection, by [`SILENCE_DEADLINE`].
+const BULK_DEADLINE: Duration = Duration::from_secs(20);
 
 /// What a core's links need to know from the start.
 #[derive(Clone, Debug)]
@@ -208,10 +213,10 @@ impl Peers {
         self.links.get(&to).is_some_and(|link| link.is_plain)
     }
 
-    /// Tries a link with encryption next if it was tried without, and the other way round.
-    pub fn try_other_way(&mut self, to: Address) {
+    /// Says whether they are from now on.
+    pub fn set_plain(&mut self, to: Address, is_plain: bool) {
         if let Some(link) = self.links.get_mut(&to) {
-            link.is_plain = !link.is_plain;
+            link.is_plain = is_plain;
         }
     }
 
@@ -224,6 +229,11 @@ impl Peers {
     /// The life of the other node in which the link to `to` is up, if it is.
     pub fn linked_life(&self, to: Address) -> Option<u64> {
         Some(self.links.get(&to)?.standing.as_ref()?.incarnation)
+    }
+
+    /// The serial number of the link to `to`, if it is up.
+    pub fn serial_of(&self, to: Address) -> Option<u64> {
+        self.links.get(&to).filter(|link| link.standing.is_some()).map(|link| link.serial)
     }
 
     /// Whether any link to `node` is up.

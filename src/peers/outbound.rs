@@ -9,6 +9,7 @@
 
 use std::io;
 use std::mem::MaybeUninit;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use super::inbound::MEETING_DEADLINE;
 use super::reader::read_turn_lane;
 use super::stride::Stride;
 use super::writer::{PIECE_BYTES_MAX, Written};
-use super::{Need, Pending, SILENCE_DEADLINE, address};
+use super::{BULK_DEADLINE, Need, Pending, SILENCE_DEADLINE, address};
 use crate::core_loop::{Handshakes, Party, Shared, Signal};
 use crate::net::protection;
 use crate::net::runtime::spawn;
@@ -30,15 +31,12 @@ use crate::startup;
 
 /// How long a connection may take to be made.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(1);
+/// The same for bulk, where a failure ends a link: TCP repeats a lost call only after a second.
+const BULK_CONNECT_DEADLINE: Duration = Duration::from_secs(4);
 /// How long the answer to a greeting may take. Who is called may have to meet this node first.
 const GREETING_DEADLINE: Duration = MEETING_DEADLINE.saturating_add(Duration::from_secs(1));
 /// How long the call may take that an invitation was accepted for.
 const CALL_DEADLINE: Duration = Duration::from_secs(2);
-/// How long there may be no room in a connection, and how long that for bulk may stand still. The
-/// kernels at both ends tell of room only when a good part of their buffers is free again, which is
-/// megabytes, and on a slow link, or with a slow peer, that takes long. A peer that is gone shows
-/// on the other connection, by [`SILENCE_DEADLINE`].
-const BULK_DEADLINE: Duration = Duration::from_secs(20);
 /// First pause before connecting again,
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// and the longest.
@@ -49,6 +47,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 enum OpenError {
     #[error("the address of {0} is not known")]
     NoAddress(Address),
+    #[error("{0}")]
+    Absent(io::Error),
     #[error("{0}")]
     Io(#[from] io::Error),
     #[error("the peer did not answer the greeting in time")]
@@ -96,13 +96,18 @@ impl Attempts {
         }
         let complaint = &mut self.complaints[usize::from(peers.is_plain(to))];
         if shared.certificates.as_ref().is_some_and(|certificates| certificates.are_optional) {
-            peers.try_other_way(to);
+            // That nobody is there says nothing against encryption, and who returns may have it.
+            let tries_plain = !peers.is_plain(to) && !matches!(error, OpenError::Absent(_));
+            peers.set_plain(to, tries_plain);
         }
         let text = error.to_string();
         // Nodes that start together do not find each other at once.
         if self.pause == PAUSE_MAX && text != *complaint && !shared.is_stopping() {
             match error {
-                OpenError::NoAddress(_) | OpenError::Io(_) | OpenError::Silent => {
+                OpenError::NoAddress(_)
+                | OpenError::Absent(_)
+                | OpenError::Io(_)
+                | OpenError::Silent => {
                     tracing::info!(peer = %to, %error, "no link to the peer");
                 }
                 // Somebody is there: that does not pass by itself.
@@ -262,12 +267,8 @@ async fn connect_and_greet(
     let target = target.ok_or(OpenError::NoAddress(to))?;
     let certificates = shared.certificates.as_ref().filter(|_| !is_plain);
     let protection = certificates.map(|certificates| certificates.towards(target.ip()));
-    let stream = Stream::connect(target, CONNECT_DEADLINE, &shared.sockets).await?;
+    let stream = connect(shared, (to, target), lane).await.map_err(OpenError::Absent)?;
     let stream = Rc::new(stream.protected(protection.transpose()?));
-    stream.give_up_after(match lane {
-        Lane::Turn => SILENCE_DEADLINE,
-        Lane::Bulk => BULK_DEADLINE,
-    })?;
     let is_encrypted = certificates.is_some();
     let by_tls = |error| match error {
         OpenError::Io(error) if is_encrypted => OpenError::NotByTls(error),
@@ -297,6 +298,27 @@ async fn connect_and_greet(
             Ok((stream, acceptance))
         }
     }
+}
+
+/// Makes a connection for a lane of the link to `to`, which is at `target`.
+async fn connect(
+    shared: &Shared,
+    (to, target): (Address, SocketAddr),
+    lane: Lane,
+) -> io::Result<Stream> {
+    let (deadline, silence) = match lane {
+        Lane::Turn => (CONNECT_DEADLINE, SILENCE_DEADLINE),
+        Lane::Bulk => (BULK_CONNECT_DEADLINE, BULK_DEADLINE),
+    };
+    let serial = || shared.state.borrow().peers.serial_of(to);
+    let before = serial();
+    let stream = Stream::connect(target, deadline, &shared.sockets).await?;
+    if lane == Lane::Bulk && serial() != before {
+        // The peer would take it in the place of the one that the next link has opened.
+        return Err(io::Error::other("its link has ended meanwhile"));
+    }
+    stream.give_up_after(silence)?;
+    Ok(stream)
 }
 
 /// Sends a greeting, and waits for the answer.
