@@ -16,7 +16,8 @@
 //! in sixty a pass over the whole store. So whoever was turned away *knocks* before the next, with
 //! a first chunk that is empty; the receiver keeps the place for who is let in. Those that it has
 //! refused stand in *line*: one that asks more often, or begins anew again and again, would be the
-//! first every time.
+//! first every time. A sender knocks after a stall as well: what it has sent may still lie on a
+//! narrow link, and each attempt would stall behind the last.
 
 mod window;
 
@@ -136,7 +137,7 @@ pub struct Transfers {
     outgoing: VecDeque<Outgoing>,
     incoming: BTreeMap<ShardId, Incoming>,
     rounds: BTreeMap<Address, Round>,
-    /// Whose last snapshot was refused from its beginning, and where.
+    /// Whose last snapshot was refused from its beginning or has stalled, and where.
     turned_away: BTreeSet<(ShardId, Address)>,
     /// The shards that were refused here, each with the ticks since it has asked last.
     line: Vec<(ShardId, u32)>,
@@ -349,7 +350,10 @@ impl Transfers {
         });
         self.rounds = rounds;
         self.outgoing.iter_mut().for_each(|transfer| transfer.idle_ticks += 1);
-        self.give_up(|transfer| transfer.idle_ticks >= STALL_TICKS)
+        let has_stalled = |transfer: &Outgoing| transfer.idle_ticks >= STALL_TICKS;
+        let stalled = self.outgoing.iter().filter(|transfer| has_stalled(transfer));
+        self.turned_away.extend(stalled.map(|transfer| (transfer.shard, transfer.address)));
+        self.give_up(has_stalled)
     }
 
     /// A link is gone; returns the transfers that ended with it.

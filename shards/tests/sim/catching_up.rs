@@ -108,6 +108,17 @@ fn a_node_catches_up_with_its_second_snapshot_under_clients_who_write_as_fast_as
 }
 
 #[test]
+fn a_snapshot_that_has_stalled_once_on_a_narrow_link_is_followed_by_one_that_arrives() {
+    let mut play = Play::new(Durability::Memory, 3);
+    wipe(&mut play, 1);
+    play.stage.world.network.slow_nodes.insert(NodeId(3), MEBIBYTE / 8);
+    play.write(Load::Rate(0), 3 * SECOND);
+    play.stage.world.freeze(at(3), 6 * SECOND);
+    play.write(Load::Rate(0), 50 * SECOND);
+    assert!(play.has_caught_up());
+}
+
+#[test]
 fn writes_are_not_rationed_for_a_node_that_takes_little() {
     let mut play = Play::new(Durability::Memory, 16);
     wipe(&mut play, 5);
