@@ -103,6 +103,10 @@ impl Batch {
         })
     }
 
+    fn has_open_read(&self) -> bool {
+        self.items.iter().any(|sent| sent.is_read && !sent.answered)
+    }
+
     /// Answers the requests whose time is over. The others keep theirs: one that has waited for a
     /// leader or a window travels with some that have just come.
     fn expire(&mut self, now: Nanos, verdicts: &mut Vec<Verdict>) {
@@ -203,6 +207,11 @@ impl EarlyAnswers {
 }
 
 impl Route {
+    /// Whether something is under way to another node than the one that is said to lead.
+    fn awaits_former_leader(&self) -> bool {
+        !self.under_way.is_empty() && self.target.map(|to| to.node) != self.view.leader
+    }
+
     fn is_denied(&self, view: LeaderView) -> bool {
         self.denied
             .is_some_and(|denied| (view.term, view.leader) == (denied.term, Some(denied.leader)))
@@ -232,8 +241,9 @@ pub struct Router {
     room: Room,
     /// Shards whose parked requests may find a way now.
     stirred: Vec<ShardId>,
-    /// The shards that a tick has to look at: all with parked requests or with a leader that did
-    /// not know of its office, and some that had them since the last tick.
+    /// The shards that a tick has to look at: all with parked requests, with some under way to a
+    /// former leader, or with a leader that did not know of its office, and some that had them
+    /// since the last tick.
     waiting: BTreeSet<ShardId>,
     spares: Vec<Batch>,
 }
@@ -292,6 +302,7 @@ impl Router {
         if is_newer {
             let changed = route.view.leader != view.leader || view.leader.is_none();
             route.view = view;
+            self.waiting.extend(route.awaits_former_leader().then_some(shard));
             self.stirred.push(shard);
             return changed || view.leader.is_some();
         }
@@ -331,6 +342,7 @@ impl Router {
             return false;
         }
         route.view = view;
+        self.waiting.extend(route.awaits_former_leader().then_some(shard));
         self.stirred.push(shard);
         true
     }
@@ -514,7 +526,9 @@ impl Router {
             let route = &routes[usize::from(shard.0)];
             let is_parked = !route.parked.is_empty();
             stirred.extend(is_parked.then_some(shard));
-            is_parked || route.denied.is_some_and(|denied| denied.is_unaware)
+            is_parked
+                || route.awaits_former_leader()
+                || route.denied.is_some_and(|denied| denied.is_unaware)
         });
     }
 
@@ -579,7 +593,9 @@ impl Router {
         let Some(mut batch) = self.batches.remove(&id) else { return };
         let route = &mut self.routes[usize::from(batch.shard.0)];
         route.under_way.remove(&id);
-        route.is_refused &= !route.under_way.is_empty();
+        if route.under_way.is_empty() {
+            (route.is_refused, route.replaced_ticks) = (false, 0);
+        }
         route.early.note(id, &batch.items, route.under_way.first().copied());
         if route.filling == Some(id) {
             route.filling = None;
@@ -644,8 +660,11 @@ impl Router {
         for &shard in &self.waiting {
             let route = &mut self.routes[usize::from(shard.0)];
             let leader = route.view.leader.map(|node| outbox.home(shard, node));
-            let is_blocked = !route.parked.is_empty() && !route.under_way.is_empty();
-            match is_blocked && leader.is_some() && leader != route.target {
+            // A write that holds nobody up may as well wait: its fate would be unknown.
+            let has_read = |id| self.batches.get(id).is_some_and(Batch::has_open_read);
+            let is_urgent = || !route.parked.is_empty() || route.under_way.iter().any(has_read);
+            let is_replaced = leader.is_some() && leader != route.target;
+            match is_replaced && !route.under_way.is_empty() && is_urgent() {
                 true => route.replaced_ticks += 1,
                 false => route.replaced_ticks = 0,
             }
@@ -776,186 +795,4 @@ impl Router {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::contract::Outputs;
-    use crate::ids::CoreIndex;
-    use crate::placement::Placement;
-
-    const SHARD: ShardId = ShardId(0);
-
-    fn at(node: u16) -> Address {
-        Address { node: NodeId(node), core: CoreIndex(0) }
-    }
-
-    fn view(term: u64, leader: Option<u16>) -> LeaderView {
-        LeaderView { term: Term(term), leader: leader.map(NodeId) }
-    }
-
-    /// Of node 2, with links to the others.
-    fn outbox() -> Outbox {
-        let nodes = vec![NodeId(1), NodeId(2), NodeId(3)];
-        let mut outbox = Outbox::new(at(2), 1, Placement::new(nodes, 1).expect("a layout"), 100);
-        outbox.link_up(at(1), 1);
-        outbox.link_up(at(3), 1);
-        outbox
-    }
-
-    #[test]
-    fn a_leader_that_did_not_know_of_its_office_is_asked_again() {
-        // What it said was older than its election: of a former term, or as a candidate of this.
-        for theirs in [view(3, None), view(3, Some(2)), view(4, None)] {
-            let mut router = Router::new(at(9), 1, 1 << 20, 0);
-            assert!(router.observe(SHARD, view(4, Some(1))));
-            router.disbelieve(SHARD, at(1), theirs);
-            assert_eq!(router.view(SHARD), view(4, None), "not at once");
-            router.tick(&outbox(), &mut Vec::new());
-            assert_eq!(router.view(SHARD), view(4, Some(1)), "after {theirs:?}");
-        }
-    }
-
-    /// Routes a short request of a connection.
-    fn ask(router: &mut Router, outbox: &Outbox, connection: u32, is_read: bool, ordered: bool) {
-        let token = Token { connection, ..Token::default() };
-        let (origin, deadline) = (Origin::Local(token), Nanos(u64::MAX));
-        let parcel = Parcel { origin, ordered, is_read, command: &[1; 9], deadline };
-        assert_eq!(router.route(SHARD, token, &parcel, outbox), Ok(()));
-    }
-
-    #[test]
-    fn a_lost_read_is_not_tried_again_behind_a_later_request_that_was_answered() {
-        // In a batch of its own, which has ended, or in one with something that is unanswered.
-        for (is_alone, is_read) in [(true, false), (false, false), (true, true), (false, true)] {
-            let mut outbox = outbox();
-            let mut router = Router::new(at(2), 1, 1 << 20, 0);
-            assert!(router.observe(SHARD, view(4, Some(1))));
-            ask(&mut router, &outbox, 1, true, false);
-            ask(&mut router, &outbox, 2, true, false);
-            router.seal(&mut outbox);
-            ask(&mut router, &outbox, 1, is_read, !is_read);
-            if !is_alone {
-                ask(&mut router, &outbox, 3, true, false);
-            }
-            router.seal(&mut outbox);
-            assert!(router.answer(1, at(1), 0, Status::Ok).is_some());
-            let mut verdicts = Vec::new();
-            router.link_down(at(1), &mut verdicts);
-            let verdicts: Vec<_> = verdicts.iter().map(|(token, _)| token.connection).collect();
-            assert_eq!(verdicts, [1], "what followed it has run");
-            let parked = router.routes[0].parked.iter().map(|parked| parked.token.connection);
-            assert!(parked.eq((2..=3).take(2 - usize::from(is_alone))), "others go around again");
-        }
-    }
-
-    #[test]
-    fn requests_that_travel_together_have_their_own_deadlines() {
-        let mut outbox = outbox();
-        let mut router = Router::new(at(2), 1, 1 << 20, 0);
-        assert!(router.observe(SHARD, view(4, Some(1))));
-        let requests =
-            [(10, false), (10, true), (10, false), (20, false), (20, false), (30, false)];
-        for (connection, (deadline, is_read)) in (0..).zip(requests) {
-            let token = Token { connection, ..Token::default() };
-            let (origin, deadline) = (Origin::Local(token), Nanos(deadline));
-            let parcel = Parcel { origin, ordered: false, is_read, command: &[1; 9], deadline };
-            assert_eq!(router.route(SHARD, token, &parcel, &outbox), Ok(()));
-        }
-        router.seal(&mut outbox);
-        let expire = |router: &mut Router, now| {
-            let mut verdicts = Vec::new();
-            router.expire(Nanos(now), &mut verdicts);
-            verdicts.iter().map(|(token, status)| (token.connection, *status)).collect::<Vec<_>>()
-        };
-        for returned in [2, 5] {
-            assert_eq!(router.answer(0, at(1), returned, Status::NotLeader), None);
-        }
-        assert_eq!(
-            expire(&mut router, 10),
-            [(0, Status::DeadlinePassed), (1, Status::ReadTimeout), (2, Status::NoLeader)]
-        );
-        assert_eq!(router.answer(0, at(1), 0, Status::Ok), None, "it has had its answer");
-        assert!(router.answer(0, at(1), 3, Status::Ok).is_some());
-        assert_eq!(expire(&mut router, 19), []);
-        assert_eq!(expire(&mut router, 20), [(4, Status::DeadlinePassed)]);
-        assert_eq!(router.routes[0].parked.len(), 1, "the last one goes around again");
-        assert_eq!(expire(&mut router, 30), [(5, Status::NoLeader)]);
-        assert!(router.is_clear(SHARD) && router.held_bytes() == 0);
-    }
-
-    #[test]
-    fn early_answers_are_forgotten_although_there_are_always_some() {
-        let mut outbox = outbox();
-        let mut router = Router::new(at(2), 1, 1 << 20, 0);
-        assert!(router.observe(SHARD, view(4, Some(1))));
-        // A write and a read of new connections. The read is answered at once, the write late.
-        for round in 0..100 {
-            for is_read in [false, true] {
-                ask(&mut router, &outbox, 2 * round + u32::from(is_read), is_read, false);
-                router.seal(&mut outbox);
-            }
-            let read = u64::from(2 * round + 1);
-            assert!(router.answer(read, at(1), 0, Status::Ok).is_some());
-            assert!(round < 2 || router.answer(read - 5, at(1), 0, Status::Ok).is_some());
-            let last = &router.routes[0].early.last;
-            assert!(last.len() <= 4 && last.contains_key(&(2 * round + 1)), "{last:?}");
-        }
-    }
-
-    #[test]
-    fn a_leader_that_stands_still_holds_nobody_up_once_it_was_replaced() {
-        let mut outbox = outbox();
-        let mut router = Router::new(at(2), 1, 1 << 20, 0);
-        router.observe(SHARD, view(4, Some(1)));
-        ask(&mut router, &outbox, 1, false, false);
-        ask(&mut router, &outbox, 2, true, false);
-        router.seal(&mut outbox);
-        router.observe(SHARD, view(5, Some(3)));
-        ask(&mut router, &outbox, 3, false, false);
-        let mut verdicts = Vec::new();
-        for _ in 0..REPLACED_TICKS_MAX {
-            router.tick(&outbox, &mut verdicts);
-        }
-        assert_eq!((verdicts.len(), router.routes[0].parked.len()), (0, 1), "it may answer yet");
-        router.tick(&outbox, &mut verdicts);
-        assert!(
-            verdicts
-                .iter()
-                .map(|(token, status)| (token.connection, *status))
-                .eq([(1, Status::LinkLost)])
-        );
-        router.stir(&outbox, |_, _| false);
-        let sent = router.batches.values().map(|batch| (batch.to, batch.items.len()));
-        assert!(sent.eq([(at(3), 2)]), "the read and the request behind it");
-    }
-
-    #[test]
-    fn no_request_overtakes_another_on_the_other_lane() {
-        let mut outbox = outbox();
-        let mut router = Router::new(at(2), 1, 1 << 20, 0);
-        assert!(router.observe(SHARD, view(4, Some(1))));
-        // Takes a request, if there is one, and returns the lanes of what is sent.
-        let mut turn = |router: &mut Router, command: Option<&[u8]>| {
-            if let Some(command) = command {
-                let token = Token::default();
-                let (origin, deadline) = (Origin::Local(token), Nanos(u64::MAX));
-                let parcel = Parcel { origin, ordered: true, is_read: false, command, deadline };
-                assert_eq!(router.route(SHARD, token, &parcel, &outbox), Ok(()));
-            }
-            router.stir(&outbox, |_, _| false);
-            router.seal(&mut outbox);
-            let mut outputs = Outputs::default();
-            outbox.flush(&mut outputs);
-            outputs.frames.iter().map(|frame| frame.lane).collect::<Vec<_>>()
-        };
-        let (short, long) = (Some(&[1; 9][..]), Some(&[1; 100][..]));
-        assert_eq!(turn(&mut router, short), [Lane::Turn]);
-        assert_eq!(turn(&mut router, long), [Lane::Turn], "has the short one arrived?");
-        router.stir_all();
-        assert_eq!(turn(&mut router, None), [], "that is asked once");
-        assert_eq!(router.answer(0, at(1), RECEIPT, Status::Ok), None);
-        assert_eq!(turn(&mut router, None), [Lane::Bulk]);
-        assert_eq!(turn(&mut router, short), [Lane::Bulk], "behind the long one");
-        assert!(router.answer(2, at(1), 0, Status::Ok).is_some());
-        assert_eq!(turn(&mut router, short), [Lane::Turn], "all has arrived");
-    }
-}
+mod tests;

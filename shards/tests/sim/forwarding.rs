@@ -282,3 +282,27 @@ fn long_writes_and_short_ones_between_them_reach_their_leader_without_waiting_fo
     stage.unblock(&[2, 3], &[1]);
     stage.judge().expect("no violation");
 }
+
+#[test]
+fn a_read_that_has_gone_to_a_leader_who_stands_still_is_answered_by_the_next() {
+    let mut stage = Stage::settled(Options { cores: vec![2; 3], ..quiet() }).expect("settled");
+    stage.world.freeze(at(1), 60 * SECOND);
+    ask_beside_replica(&mut stage, 3, ReadFrom::Leader);
+    assert!(is_read_within(&mut stage, SECOND));
+}
+
+#[test]
+fn all_writes_of_a_deposed_leader_are_told_not_done_once_its_successor_has_committed() {
+    let options = Options { request_deadline: 10 * SECOND, ..quiet() };
+    let mut stage = Stage::settled(options).expect("settled");
+    stage.block(&[1], &[2, 3]);
+    for number in 0..5 {
+        stage.ask_anew(1, set(&format!("lost {number}"), None));
+        stage.pass(5 * MILLI).expect("no violation");
+    }
+    assert_eq!(stage.pass_until(SECOND, |stage| stage.leads(2)), Ok(true));
+    stage.unblock(&[1], &[2, 3]);
+    assert_eq!(stage.pass_until(SECOND, |stage| !stage.world.workload.is_waiting()), Ok(true));
+    stage.ask_anew(2, Input::Get);
+    stage.judge().expect("no violation");
+}

@@ -160,13 +160,33 @@ impl Replica {
                 own = Some(proposed);
                 continue;
             }
-            while let Some(batch) = self.reads.take_barred(proposed.index, proposed.term) {
-                self.fail_batch(&batch, Status::Superseded, courier);
-                self.reads.recycle(batch);
-            }
-            self.fail_proposed(&proposed, Status::Superseded, Status::Superseded, courier);
+            self.supersede(&proposed, courier);
+        }
+        if term > self.applied.1 {
+            self.supersede_before(term, courier);
         }
         own
+    }
+
+    /// Ends what was proposed in earlier terms for later indices than a committed entry of `term`
+    /// has. Terms never fall within a log, so none of it will be committed anywhere.
+    #[cold]
+    pub(super) fn supersede_before(&mut self, term: Term, courier: &mut Courier<'_>) {
+        let mut lost: Vec<_> = self.doubtful.extract_if(.., |one| one.term < term).collect();
+        let earlier = self.proposed.iter().take_while(|one| one.term < term).count();
+        lost.extend(self.proposed.drain(..earlier));
+        for proposed in lost {
+            self.proposed_bytes -= proposed.bytes;
+            self.supersede(&proposed, courier);
+        }
+    }
+
+    fn supersede(&mut self, proposed: &Proposed, courier: &mut Courier<'_>) {
+        while let Some(batch) = self.reads.take_barred(proposed.index, proposed.term) {
+            self.fail_batch(&batch, Status::Superseded, courier);
+            self.reads.recycle(batch);
+        }
+        self.fail_proposed(proposed, Status::Superseded, Status::Superseded, courier);
     }
 
     /// Applies an entry of commands. What a leader begins its term with is empty.

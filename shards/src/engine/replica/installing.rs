@@ -129,6 +129,7 @@ impl Replica {
                 self.fail_batch(&batch, Status::ReadTimeout, courier);
             }
         }
+        self.supersede_before(term, courier);
         courier.event(Event::SnapshotRestored(self.shard, index));
         self.end_quarantine(now.monotonic, courier);
         self.install(journal);
