@@ -329,6 +329,8 @@ pub enum Event {
         /// For how long requests wait here, on average.
         delay: Nanos,
     },
+    /// This core has no link to a member, and hands the shard to this node, which has.
+    Bridged(ShardId, NodeId),
     /// A snapshot for this node was given up, since the disk has no room for more log without a
     /// checkpoint of the shard.
     SnapshotInterrupted(ShardId, NodeId),

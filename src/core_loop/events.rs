@@ -108,6 +108,9 @@ fn take_event(
             (tally.given, tally.delay_ms) = (tally.given + 1, delay.0 / 1_000_000);
             tracing::debug!(%shard, %to, "gives way");
         }
+        Event::Bridged(shard, to) => {
+            tracing::warn!(%shard, %to, "hands over to a node with a link that this one lacks");
+        }
         Event::SnapshotInterrupted(shard, node) => {
             tracing::warn!(%shard, %node, "a snapshot begins anew: little room on disk");
         }

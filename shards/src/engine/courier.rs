@@ -136,6 +136,7 @@ impl Courier<'_> {
         }
         replica.tell_arrears(&mut message);
         tell_delay(self.delay, &mut message);
+        replica.tell_links(self.outbox, &mut message);
         replica.leave_out_acknowledged(&mut message);
         if self.outbox.reaches(address) && replica.set_position(&mut message) {
             let lane = replica.lane(&mut message);

@@ -172,6 +172,11 @@ impl Core {
     ) {
         if let Message::Formed(_, formation) = &message {
             self.take_newer_formation(shard, formation, outputs);
+        } else if let Message::Probe(..) = message
+            && let Some(follower) = self.replica_mut(shard).filter(|replica| !replica.leads())
+        {
+            // It may not reach the leader, who is told of it, and has no votes to ask for.
+            follower.hear_of(from.node);
         }
         let Some(Some(home)) = self.homes.get_mut(usize::from(shard.0)) else { return };
         let outbox = &mut self.outbox;

@@ -24,6 +24,7 @@
 mod apply;
 mod arrears;
 mod backlog;
+mod bridging;
 mod calm;
 mod claims;
 mod comparison;
@@ -58,6 +59,7 @@ use raft::{Config, RawNode, ReadOnlyOption, StateRole};
 use self::arrears::ArrearsBook;
 pub use self::arrears::ArrearsLimit;
 use self::backlog::Backlog;
+use self::bridging::FollowerLinks;
 pub use self::calm::Calm;
 use self::claims::Claims;
 use self::comparison::Comparison;
@@ -173,6 +175,7 @@ pub struct Replica {
     backlog: Backlog,
     arrears: ArrearsBook,
     follower_delays: FollowerDelays,
+    follower_links: FollowerLinks,
     /// Touches that may still be proposed, or sent to the leader, in this tick.
     touch_allowance: usize,
     /// Ticks for which touches have waited that no command took along.
@@ -348,6 +351,7 @@ impl Replica {
             durable_term: Term(raw.raft.term),
             arrears: ArrearsBook::new(log.last()),
             follower_delays: FollowerDelays::default(),
+            follower_links: FollowerLinks::default(),
             raw,
             log,
             store: Box::new(Store::new(settings)),

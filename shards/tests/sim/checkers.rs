@@ -180,6 +180,7 @@ impl Checkers {
             Event::Rebuilt(..) | Event::SnapshotInterrupted(..) => {}
             Event::Swamped { .. } => self.swampings += 1,
             Event::GaveWay { to, .. } => self.given_to.push(*to),
+            Event::Bridged(_, to) => self.given_to.push(*to),
             Event::LeftBehind(_, node) => self.left_behind.push(*node),
             Event::DigestsDiffer(shard, difference) => {
                 self.differences += 1;

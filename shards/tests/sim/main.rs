@@ -9,6 +9,7 @@
 mod arrears;
 mod backlog;
 mod boot;
+mod bridging;
 mod busy;
 mod calm;
 mod catching_up;

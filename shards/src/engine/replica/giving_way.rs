@@ -78,7 +78,7 @@ impl Replica {
         }
         let fit: Vec<u64> = self
             .successors(avoid)
-            .filter(|&id| self.applies_in_time(id))
+            .filter(|&id| self.applies_in_time(id) && self.is_as_well_linked(id, courier.outbox))
             .filter(|&id| courier.delay.is_outdone_by(self.follower_delays.of(id)))
             .collect();
         let Some(&first) = fit.first() else { return false };

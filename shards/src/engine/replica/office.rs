@@ -6,12 +6,13 @@
 //! keep at a distance becomes a voter too, unless the others would have to wait for it then.
 //!
 //! There is no central balancer: each leader that is not the preferred one hands over by itself,
-//! and so does one whose core is [slow](super::giving_way).
+//! and so does one whose core is [slow](super::giving_way) or [lacks a link](super::bridging).
 
 use raft::ProgressState;
 use raft::eraftpb::{ConfChange, ConfChangeType};
 
 use super::arrears::Arrears;
+use super::bridging::FollowerLinks;
 use super::giving_way::FollowerDelays;
 use super::{Courier, Replica};
 use crate::contract::Event;
@@ -170,11 +171,14 @@ impl Replica {
             }
             return;
         }
-        if self.give_way(avoid, courier) || self.rank == 0 || avoid.contains(&self.nodes[0]) {
+        let is_leaving = self.bridge(avoid, courier) || self.give_way(avoid, courier);
+        if is_leaving || self.rank == 0 || avoid.contains(&self.nodes[0]) {
             self.stable_ticks = 0;
             return;
         }
-        match self.caught_up_voter(self.nodes[0]).filter(|&id| self.applies_in_time(id)) {
+        let is_fit =
+            |&id: &u64| self.applies_in_time(id) && self.is_as_well_linked(id, courier.outbox);
+        match self.caught_up_voter(self.nodes[0]).filter(is_fit) {
             None => self.stable_ticks = 0,
             Some(preferred) => {
                 // Delays are noisy: neither a good moment decides, nor a bad one.
@@ -272,6 +276,7 @@ impl Replica {
             }
             self.joins.clear();
             self.follower_delays = FollowerDelays::default();
+            self.follower_links = FollowerLinks::default();
             self.pacing.forgive();
             courier.event(Event::BecameLeader(self.shard, term));
         }

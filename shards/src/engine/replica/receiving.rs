@@ -48,6 +48,7 @@ impl Replica {
         }
         self.hear_arrears(&message);
         self.hear_delay(&message);
+        self.hear_links(&message);
         self.hear_lacked(&message);
         self.hear_time(&message);
         self.log.lay_aside(&mut message.entries);
