@@ -53,7 +53,13 @@ pub fn judge(
     }
     let placement = collector.placement();
     let all = (0..placement.shards()).map(ShardId);
-    let orphans: Vec<ShardId> = all.filter(|&id| report.leader(id).leader.is_none()).collect();
+    // Only those who have a replica notice that a leader is gone and none follows.
+    let is_said_gone = |id: ShardId| {
+        placement.rank(id, collector.config().node).is_none()
+            && view.shards.get(usize::from(id.0)).is_some_and(|shard| shard.leader.is_none())
+    };
+    let orphans: Vec<ShardId> =
+        all.filter(|&id| report.leader(id).leader.is_none() || is_said_gone(id)).collect();
     if orphans.len() > ORPHANS_MAX {
         let (count, all) = (orphans.len(), placement.shards());
         reasons.push(format!("{count} of {all} shards have no known leader"));

@@ -246,3 +246,14 @@ fn await_leaderships(cluster: &Cluster, node: u16) -> Vec<usize> {
     });
     led
 }
+
+/// Node 4 has no replica of the shards that both of the first two have.
+#[test]
+fn a_node_is_not_ready_while_a_shard_that_it_has_no_replica_of_lacks_its_majority() {
+    let mut cluster = Cluster::start(Shape { nodes: 5, shards: 5, ..Shape::default() });
+    [1, 2].into_iter().for_each(|node| cluster.kill(node));
+    cluster.wait("node 4 names both shards", Duration::from_secs(30), || {
+        let (_, said) = cluster.http(4, "/readyz").unwrap_or_default();
+        ["shard 0 has no", "shard 4 has no"].iter().all(|reason| said.contains(reason))
+    });
+}
