@@ -1,4 +1,4 @@
-//! A cluster of `coracle serve` processes on a loopback network of its own.
+//! A cluster of `coracle serve` processes on a loopback network of its own, or on [`Hosts`].
 
 use std::cell::OnceCell;
 use std::fs::File;
@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::encryption::Authority;
+use crate::hosts::Hosts;
 use crate::http;
 use crate::wire::Resp;
 
@@ -46,6 +47,7 @@ impl Default for Shape {
 pub struct Cluster {
     pub shape: Shape,
     network: u32,
+    hosts: Option<Hosts>,
     directory: tempfile::TempDir,
     nodes: Vec<Option<Child>>,
     /// Made when it is needed.
@@ -56,12 +58,25 @@ pub struct Cluster {
 impl Cluster {
     /// Starts all nodes, and waits until each of them is ready.
     pub fn start(shape: Shape) -> Self {
+        Cluster::start_on(shape, None)
+    }
+
+    /// The same with a host for each node, if those can be made here.
+    pub fn start_apart(mut shape: Shape) -> Option<Self> {
+        let hosts = Hosts::new(shape.nodes);
+        let hosts = hosts.inspect_err(|error| println!("not tested, for want of hosts: {error}"));
+        shape.extra.push("--insecure".to_owned());
+        Some(Cluster::start_on(shape, Some(hosts.ok()?)))
+    }
+
+    fn start_on(shape: Shape, hosts: Option<Hosts>) -> Self {
         let turn = TURN.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         let network = std::process::id() % 20_000 * 3 + NETWORKS.fetch_add(1, Ordering::Relaxed);
         let directory = tempfile::tempdir().expect("a temporary directory");
         let nodes = (0..shape.nodes).map(|_| None).collect();
         let authority = OnceCell::new();
-        let mut cluster = Cluster { shape, network, directory, nodes, authority, _turn: turn };
+        let mut cluster =
+            Cluster { shape, network, hosts, directory, nodes, authority, _turn: turn };
         for node in 1..=cluster.shape.nodes {
             cluster.start_node(node);
         }
@@ -69,7 +84,14 @@ impl Cluster {
         cluster
     }
 
+    pub fn hosts(&self) -> &Hosts {
+        self.hosts.as_ref().expect("the nodes were started apart")
+    }
+
     pub fn address(&self, node: u16) -> IpAddr {
+        if self.hosts.is_some() {
+            return Hosts::address(node);
+        }
         let [_, _, high, low] = (self.network % 0xffff).to_be_bytes();
         IpAddr::V4(Ipv4Addr::new(127, 32 + (high >> 1), low, (high & 1) << 7 | node as u8))
     }
@@ -115,6 +137,7 @@ impl Cluster {
             .stdin(Stdio::null())
             .stdout(log.try_clone().expect("a handle"))
             .stderr(log);
+        self.hosts.iter().for_each(|hosts| hosts.place(node, &mut command));
         command
     }
 
