@@ -113,8 +113,10 @@ fn a_snapshot_that_has_stalled_once_on_a_narrow_link_is_followed_by_one_that_arr
     wipe(&mut play, 1);
     play.stage.world.network.slow_nodes.insert(NodeId(3), MEBIBYTE / 8);
     play.write(Load::Rate(0), 3 * SECOND);
-    play.stage.world.freeze(at(3), 6 * SECOND);
-    play.write(Load::Rate(0), 50 * SECOND);
+    // The lane for bulk stands still once, behind what is on its way.
+    let link = play.stage.world.network.links.get_mut(&(at(1), at(3))).expect("a link");
+    link.last_arrival[1] += 6 * SECOND;
+    play.write(Load::Rate(0), 70 * SECOND);
     assert!(play.has_caught_up());
 }
 
