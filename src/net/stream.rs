@@ -241,8 +241,8 @@ impl Stream {
         waiting + self.received_ahead_bytes()
     }
 
-    /// By how many of those it has gone on, where a receive has just brought `count` bytes. With TLS
-    /// that is more: a short record is half made of header and tag.
+    /// How many of those a receive has taken that has just brought `count` bytes. With TLS they are
+    /// more: half of a short record is its header and its tag.
     pub fn taken_bytes(&self, count: usize) -> usize {
         if self.is_plain() { count } else { self.encrypted_bytes.take() as usize }
     }
