@@ -107,6 +107,15 @@ impl Source<'_> {
             scores.extend(self.members(&all));
             return Ok(members.iter().map(|(name, _)| scores.get(name).copied()).collect());
         }
+        self.asked_scores(stage, members)
+    }
+
+    /// The same without reading it.
+    fn asked_scores(
+        self,
+        stage: &mut Stage<'_>,
+        members: &Members<'_>,
+    ) -> Result<Vec<Option<f64>>, &'static str> {
         let (mut scores, mut names) = (Vec::with_capacity(members.len()), Vec::new());
         for some in members.chunks(NAMES_AT_ONCE) {
             names.clear();
@@ -274,29 +283,38 @@ impl Combination {
 fn subtract(
     stage: &mut Stage<'_>,
     members: &mut Members<'_>,
-    mut others: &[Source<'_>],
+    others: &[Source<'_>],
 ) -> Result<(), &'static str> {
-    while let Some(first) = others.first() {
-        let (mut read, mut length) = (Vec::new(), 0);
-        while let Some(other) = others.get(read.len())
-            && length + other.length < members.len()
-            && let Ok(all) = other.read(stage)
-        {
-            read.push(all);
+    let (mut read, mut length) = (Vec::new(), 0);
+    for &other in others {
+        if length + other.length >= members.len() {
+            remove_all(members, &std::mem::take(&mut read));
+            length = 0;
+        }
+        let is_small = other.length < members.len();
+        if is_small && let Ok(all) = other.read(stage) {
+            read.push((other, all));
             length += other.length;
+            continue;
         }
-        if read.is_empty() {
-            let mut scores = first.scores(stage, members)?.into_iter();
-            members.retain(|_| scores.next().flatten().is_none());
-        } else {
-            let all = others.iter().zip(&read).flat_map(|(other, all)| other.members(all));
-            let mut names = AHashSet::with_capacity(length);
-            names.extend(all.map(|(name, _)| name));
-            members.retain(|(name, _)| !names.contains(name));
-        }
-        others = &others[read.len().max(1)..];
+        remove_all(members, &std::mem::take(&mut read));
+        length = 0;
+        // To read in vain counts as well, and is not tried twice.
+        let scores = if is_small { Source::asked_scores } else { Source::scores };
+        let mut scores = scores(other, stage, members)?.into_iter();
+        members.retain(|_| scores.next().flatten().is_none());
     }
+    remove_all(members, &read);
     Ok(())
+}
+
+/// Removes the members of sets that were read.
+fn remove_all(members: &mut Members<'_>, read: &[(Source<'_>, Vec<u8>)]) {
+    let mut names = AHashSet::with_capacity(read.iter().map(|(source, _)| source.length).sum());
+    names.extend(read.iter().flat_map(|(source, all)| source.members(all)).map(|(name, _)| name));
+    if !names.is_empty() {
+        members.retain(|(name, _)| !names.contains(name));
+    }
 }
 
 /// Lets a key have these elements and nothing else.
