@@ -2,6 +2,7 @@
 
 use std::cell::OnceCell;
 use std::fs::File;
+use std::io::{Write as _, stderr};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -64,7 +65,9 @@ impl Cluster {
     /// The same with a host for each node, if those can be made here.
     pub fn start_apart(mut shape: Shape) -> Option<Self> {
         let hosts = Hosts::new(shape.nodes);
-        let hosts = hosts.inspect_err(|error| println!("not tested, for want of hosts: {error}"));
+        // What is printed otherwise is not shown of a test that passes.
+        let tell = |error: &_| _ = writeln!(stderr(), "not tested, for want of hosts: {error}");
+        let hosts = hosts.inspect_err(tell);
         shape.extra.push("--insecure".to_owned());
         Some(Cluster::start_on(shape, Some(hosts.ok()?)))
     }

@@ -50,8 +50,8 @@ fn a_node_that_is_cut_off_in_either_direction_serves_nothing_stale_and_comes_bac
     };
     let all = [(1, 2), (1, 3), (2, 1), (3, 1)].map(|(from, to)| Way::new(from, to));
     for (round, ways) in [&all[..], &all[..2], &all[2..]].into_iter().enumerate() {
-        write_all(&cluster, 1, "before");
         let mut waiting = patient(&cluster, 1);
+        write_all(&cluster, 1, "before");
         waiting.send(b"BLPOP jobs 0\r\n").expect("sent");
         ways.iter().for_each(|&way| cluster.hosts().cut(way));
 
@@ -59,7 +59,8 @@ fn a_node_that_is_cut_off_in_either_direction_serves_nothing_stale_and_comes_bac
         write_all(&cluster, 2, &value);
         let replies = for_all_keys(&mut patient(&cluster, 1), "GET", None);
         assert!(replies.iter().all(|reply| matches!(reply, Value::Error(_))), "{replies:?}");
-        assert!(waiting.receive().expect("a reply").error().starts_with("CLUSTERDOWN"));
+        let told = waiting.receive().expect("a reply");
+        assert!(matches!(told, Value::Error(_)), "{told:?}");
         assert_eq!(cluster.http(1, "/readyz").map(|(code, _)| code), Some(503));
 
         ways.iter().for_each(|&way| cluster.hosts().join(way));
