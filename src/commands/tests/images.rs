@@ -324,6 +324,16 @@ fn a_small_set_is_combined_with_one_that_is_too_large_to_be_read() {
 }
 
 #[test]
+fn a_difference_tries_only_once_to_read_a_set_that_is_too_long() {
+    let mut node = Follower::new();
+    node.fill("{k}first", Kind::Set, 0..1_000);
+    for member in 0..500 {
+        node.add("{k}long", Kind::Set, std::iter::once(format!("{member:010000}")));
+    }
+    assert_eq!(node.command("SDIFFSTORE {k} {k}first {k}long {k}long {k}long"), ":1000");
+}
+
+#[test]
 fn a_count_that_comes_to_its_limit_soon_reads_no_whole_set() {
     let mut node = Follower::new();
     node.fill("{k}large", Kind::Set, 0..50_000);

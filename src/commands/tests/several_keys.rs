@@ -118,16 +118,6 @@ fn a_difference_leaves_out_what_smaller_and_larger_sets_have() {
 }
 
 #[test]
-fn a_difference_tries_only_once_to_read_a_set_that_is_too_long() {
-    let mut rig = Rig::with_store();
-    rig.command("SADD {k}first a b c d e f g h i j k l");
-    for member in 0..9 {
-        rig.request(&[b"SADD", b"{k}long", &vec![b'0' + member; 1 << 19]]);
-    }
-    dialogue(&mut rig, &[("SDIFFSTORE {k} {k}first {k}long {k}long {k}long", ":12")]);
-}
-
-#[test]
 fn a_member_as_long_as_the_longest_value_is_refused_a_move() {
     let mut rig = Rig::with_store();
     rig.facts.value_bytes_max = VALUE_BYTES_MAX;
