@@ -34,6 +34,10 @@ const IO_MEMORY_BYTES: usize = 64 << 10;
 /// the executor's own timers.
 const RING_PLACES: usize = 16;
 
+/// The stack of a core, of which only what is used is resident. A script whose calls are as deep as
+/// Lua allows takes nearly the 2 MiB that threads have otherwise.
+const STACK_BYTES: usize = 4 << 20;
+
 /// How often the executor looks at what it waits for itself, which is nothing here but the end of
 /// its main task.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -113,7 +117,7 @@ where
 {
     let failed = |error: io::Error| ExecutorError::Failed(error.to_string());
     let settings = settings.clone();
-    let thread = std::thread::Builder::new().name(settings.name.clone());
+    let thread = std::thread::Builder::new().name(settings.name.clone()).stack_size(STACK_BYTES);
     let handle = thread.spawn(move || {
         let _interrupts = Interrupts::start(SLEEP_MAX).map_err(failed)?;
         if let Err(error) = ask_for_short_slices() {

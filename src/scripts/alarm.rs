@@ -18,7 +18,7 @@ use std::time::Duration;
 use mlua::ffi::{LUA_MASKCALL, LUA_MASKCOUNT, lua_gethook, lua_sethook};
 use mlua::{HookTriggers, Lua, VmState, lua_State};
 
-use super::budget::Budget;
+use super::budget::{Budget, too_late};
 use crate::net::interrupts::Interrupts;
 
 /// By so much, and a tick of the kernel, a script may outlast its time.
@@ -64,7 +64,7 @@ impl Alarm {
             }
             // Whoever catches the error is ended at the next instruction or call.
             call_hook(LUA_MASKCOUNT | LUA_MASKCALL, 1);
-            Err(mlua::Error::runtime("ERR the script takes too long and was ended"))
+            Err(too_late())
         })?;
         let interrupts = Interrupts::of_work(INTERVAL, ring)?;
         Ok(Alarm {

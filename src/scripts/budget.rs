@@ -12,12 +12,22 @@ use std::time::Duration;
 
 use super::time_limits::ProcessorDeadline;
 
-/// Steps that one search may take at worst: a tenth of a second.
+/// Steps that one search may take at worst: a few tenths of a second.
 const PATTERN_STEPS_MAX: u64 = 50_000_000;
+/// To try an item of a pattern is a step. A byte of a class in brackets is one of so many parts.
+const ITEM_PARTS: u64 = 4;
 /// Repetitions in one pattern. Lua's matcher calls itself for each, on the stack of the core.
 const REPETITIONS_MAX: u32 = 200;
 /// What it counts for that `gsub` puts a capture into a replacement, which may add no byte.
 const CAPTURE_STEPS: u64 = 4;
+/// The same where that may be a position, which is printed as a number with a fraction would be.
+const POSITION_STEPS: u64 = 128;
+/// Captures become strings, which may all have one hash. To compare those of a text takes about the
+/// square of how often it has so many bytes.
+const COMPARED_BYTES: u64 = 256;
+/// After how many values the clock is looked at while they are made. Lua's hash of a string takes
+/// 32 of its bytes, so that each new one may have to be compared with all that there are.
+const VALUES_PER_LOOK: usize = 16;
 
 /// Jumps that a script may have. Lua's compiler chains them, and passes by a whole chain for each.
 const JUMPS_MAX: usize = 8_192;
@@ -38,6 +48,22 @@ impl Budget {
     pub fn is_over(&self) -> bool {
         self.deadline.borrow_mut().as_mut().is_some_and(ProcessorDeadline::has_passed)
     }
+
+    /// Looks at the clock before every few values that are made; `count` is how many were.
+    ///
+    /// # Errors
+    /// If the time is over.
+    pub fn admit_value(&self, count: usize) -> mlua::Result<()> {
+        match (count + 1).is_multiple_of(VALUES_PER_LOOK) && self.is_over() {
+            true => Err(too_late()),
+            false => Ok(()),
+        }
+    }
+}
+
+/// What a script is ended with when its time is over.
+pub fn too_late() -> mlua::Error {
+    mlua::Error::runtime("ERR the script takes too long and was ended")
 }
 
 /// Looks whether there is time to search for `pattern`, which may be plain text, in one of so many
@@ -56,7 +82,12 @@ pub fn admit_search(
         false => steps_at_worst(pattern, text_len),
     };
     let captures = replacement.iter().filter(|&&byte| byte == b'%').count() as u64;
-    match steps.saturating_add((text_len as u64 + 1) * captures * CAPTURE_STEPS) {
+    let has_position = captures > 0 && pattern.windows(2).any(|pair| pair == b"()");
+    let capture_steps = if has_position { POSITION_STEPS } else { CAPTURE_STEPS };
+    let put_in = (text_len as u64 + 1) * captures * capture_steps;
+    let has_part = replacement.windows(2).any(|pair| matches!(pair, [b'%', b'1'..=b'9']));
+    let compared = if has_part { (text_len as u64 / COMPARED_BYTES).pow(2) } else { 0 };
+    match steps.saturating_add(put_in).saturating_add(compared) {
         ..=PATTERN_STEPS_MAX => Ok(()),
         _ => {
             Err(mlua::Error::runtime("ERR this pattern may take too long in a text of this length"))
@@ -79,42 +110,55 @@ pub fn admit_text(text: &[u8]) -> Result<(), String> {
     }
 }
 
-/// How many steps a search takes at worst: as many as the text is long, to the power of how many
-/// repetitions have anything behind them that can fail, and as often as there are places to begin.
+/// How many steps a search takes at worst. Each repetition with anything behind it that can fail is
+/// a choice, and so is where to begin. All choices share the text, and each leads to a *run*: the
+/// items up to the next repetition.
 fn steps_at_worst(pattern: &[u8], text_len: usize) -> u64 {
     let is_anchored = pattern.first() == Some(&b'^');
     let mut rest = if is_anchored { &pattern[1..] } else { pattern };
     let (mut repeated, mut tried_anew) = (0, 0);
+    let (mut run, mut former_runs, mut dearest_item) = (0, 0_u64, ITEM_PARTS);
+    let tries = |repeated: u32| ways(text_len as u64 + 1, repeated + u32::from(!is_anchored));
     while let Some((&first, _)) = rest.split_first() {
-        let length = match (first, rest.get(1)) {
+        let (length, parts) = match (first, rest.get(1)) {
             (b'(' | b')', _) => {
-                rest = &rest[1..];
+                (rest, run) = (&rest[1..], run + ITEM_PARTS / 2);
                 continue;
             }
             // From one bracket to the other.
-            (b'%', Some(b'b')) => 4,
-            (b'%', _) => 2,
-            (b'[', _) => class_len(rest),
-            _ => 1,
+            (b'%', Some(b'b')) => (4, ITEM_PARTS),
+            (b'%', _) => (2, ITEM_PARTS),
+            (b'[', _) => (class_len(rest), ITEM_PARTS + class_len(rest) as u64),
+            _ => (1, ITEM_PARTS),
         };
         tried_anew = repeated;
         let is_long = first == b'%' && matches!(rest.get(1), Some(b'b' | b'0'..=b'9'));
         rest = rest.get(length..).unwrap_or_default();
-        // These cannot be repeated: a star behind them stands for itself.
-        if is_long {
-            repeated += 1;
-            tried_anew = repeated;
-        } else if let Some(b'*' | b'+' | b'-' | b'?') = rest.first() {
-            rest = &rest[1..];
-            repeated += 1;
+        // The long ones cannot be repeated: a star behind them stands for itself.
+        let is_repeated = !is_long && matches!(rest.first(), Some(b'*' | b'+' | b'-' | b'?'));
+        rest = &rest[usize::from(is_repeated)..];
+        if is_long || is_repeated {
+            former_runs = former_runs.saturating_add(tries(repeated).saturating_mul(run + parts));
+            (repeated, run) = (repeated + 1, 0);
         }
+        if repeated > REPETITIONS_MAX {
+            return u64::MAX;
+        }
+        if is_long {
+            tried_anew = repeated;
+        }
+        (run, dearest_item) = (run + parts, dearest_item.max(parts));
     }
-    if repeated > REPETITIONS_MAX {
-        return u64::MAX;
-    }
-    let exponent = tried_anew.max(1) + u32::from(!is_anchored && tried_anew > 0);
-    let class_bytes = 1 + pattern.len() as u64 / 16;
-    (text_len as u64 + 1).saturating_pow(exponent).saturating_mul(class_bytes)
+    let last_run = tries(tried_anew).saturating_mul(run);
+    // A repetition at the end fails nowhere, and passes by the text once.
+    let last_pass = (text_len as u64).saturating_mul(dearest_item);
+    former_runs.saturating_add(last_run).saturating_add(last_pass) / ITEM_PARTS
+}
+
+/// In how many ways so many choices can take up to `bytes` together: a binomial coefficient.
+fn ways(bytes: u64, choices: u32) -> u64 {
+    let one_more = |ways: u64, choice| Some(ways.checked_mul(bytes + choice)? / choice);
+    (1..=u64::from(choices)).try_fold(1, one_more).unwrap_or(u64::MAX)
 }
 
 /// The length of a class in brackets, the first byte of which may be a closing one.
@@ -147,6 +191,10 @@ mod tests {
             ("%b()", 3_000),
             ("[]%]-]x", 1 << 20),
             ("user:", 1 << 20),
+            (r#""status":"(.-)""#, 6_000),
+            (r#""user_id":"([^"]*)""#, 5_000),
+            ("(%d+)-(%d+)-(%d+) (%d+):(%d+):(%d+)", 19),
+            ("^a prefix that is as long as it likes, and tried in one place only", 1 << 20),
         ] {
             let steps = steps_at_worst(pattern.as_bytes(), text_len);
             assert!(steps <= PATTERN_STEPS_MAX, "{pattern} {steps}");
@@ -159,6 +207,11 @@ mod tests {
             ("%b()", 400_000),
             ("%b()*", 400_000),
             ("[%][]-x", 100_000),
+            (&".".repeat(1_000), 200_000),
+            (&format!("^.-{}b", ".".repeat(1_000)), 200_000),
+            (&format!("{}b", "()".repeat(32)), 4 << 20),
+            (&format!("^[{}a]*", "b".repeat(1_000)), 1 << 20),
+            (".-aaaaaaaaaaaab", 7_000),
         ] {
             let steps = steps_at_worst(pattern.as_bytes(), text_len);
             assert!(steps > PATTERN_STEPS_MAX, "{pattern} {steps}");

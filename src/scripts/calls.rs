@@ -10,6 +10,7 @@ use mlua::{Function, Lua, MultiValue, Value};
 use proto::resp::{Version, encode};
 use scoped_tls_hkt::scoped_thread_local;
 
+use super::budget::Budget;
 use super::memory::MEMORY_BYTES_MAX;
 use super::values::{Fields, to_lua};
 
@@ -33,7 +34,7 @@ pub fn carried_out_by<T>(call: &mut Call<'_>, run: impl FnOnce() -> T) -> T {
 ///
 /// # Errors
 /// If Lua has no memory.
-pub fn function(lua: &Lua) -> mlua::Result<Function> {
+pub fn function(lua: &Lua, budget: Budget) -> mlua::Result<Function> {
     // They are taken out and not borrowed: however a call ends, the next one can be made.
     let (fields, buffers) = (Fields::new(lua)?, Cell::new([Vec::new(), Vec::new()]));
     lua.create_function(move |lua, words: MultiValue| {
@@ -42,7 +43,7 @@ pub fn function(lua: &Lua) -> mlua::Result<Function> {
             Ok(()) => CALL.with(|call| call(&request, &mut reply)),
             Err(text) => encode::error(&mut reply, text.as_bytes()),
         }
-        let outcome = to_lua(lua, &fields, &reply);
+        let outcome = to_lua(lua, &fields, &budget, &reply);
         for buffer in [&mut request, &mut reply] {
             buffer.clear();
             buffer.shrink_to(KEPT_BYTES_MAX);

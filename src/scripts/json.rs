@@ -12,9 +12,6 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 use super::budget::Budget;
 use super::memory;
 
-/// After how many values the clock is looked at.
-const VALUES_PER_LOOK: usize = 256;
-
 /// The value that `text` stands for.
 ///
 /// # Errors
@@ -39,8 +36,7 @@ impl<'de> DeserializeSeed<'de> for Reader<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<Value, D::Error> {
-        self.values.set(self.values.get() + 1);
-        if self.values.get().is_multiple_of(VALUES_PER_LOOK) && self.budget.is_over() {
+        if self.budget.admit_value(self.values.replace(self.values.get() + 1)).is_err() {
             return Err(Error::custom("the script takes too long and was ended"));
         }
         json.deserialize_any(self)

@@ -20,6 +20,7 @@ mod memory;
 pub mod time_limits;
 mod values;
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use ahash::AHashMap;
@@ -41,6 +42,10 @@ use values::{Fields, Writer};
 const MEMORY_BYTES_KEPT: usize = 8 << 20;
 /// What a string in a table takes beside its bytes, at most.
 const STRING_HEAD_BYTES: usize = 64;
+/// More keys and arguments than so many have a time of their own to become strings: so many times
+/// that of the script.
+const FEW_WORDS_MAX: usize = 64;
+const GIVEN_TIMES: u32 = 4;
 /// By how many percent memory grows before Lua collects garbage within a script.
 const COLLECTION_PAUSE_PERCENT: i32 = 110;
 /// A string that nobody reads counts as memory, so that there is some growth to wait for. Without
@@ -197,7 +202,9 @@ impl Machine {
             budget::admit_search(&pattern.as_bytes(), is_plain, text_len, &replacement.as_bytes())
         };
         host.set("admit_search", lua.create_function(admit_search)?)?;
-        host.set("invoke", calls::function(&lua)?)?;
+        host.set("invoke", calls::function(&lua, budget.clone())?)?;
+        let text_of_error = |_: &Lua, error: Value| Ok(text_of(&error));
+        host.set("text_of_error", lua.create_function(text_of_error)?)?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=prelude");
         let (world, guard) = prelude.call(host)?;
         let (fields, compiled) = (Fields::new(&lua)?, AHashMap::new());
@@ -212,11 +219,14 @@ impl Machine {
         given: Given<'_>,
         time: Duration,
     ) -> mlua::Result<Result<Vec<u8>, String>> {
-        let lua = &self.lua;
-        let run = memory::making(lua, given.bytes_max(), || {
-            Ok((script, strings(lua, given.keys)?, strings(lua, given.arguments)?))
+        let is_given_much = given.keys.len() + given.arguments.len() > FEW_WORDS_MAX;
+        self.budget.begin(if is_given_much { GIVEN_TIMES * time } else { time });
+        let run = memory::making(&self.lua, given.bytes_max(), || {
+            Ok((script, self.strings(given.keys)?, self.strings(given.arguments)?))
         })?;
-        self.budget.begin(time);
+        if is_given_much {
+            self.budget.begin(time);
+        }
         let (has_ended, value) = self.alarm.watch(|| self.guard.call::<(bool, Value)>(run))?;
         if !has_ended {
             return Ok(Err(text_of(&value)));
@@ -225,11 +235,18 @@ impl Machine {
         reply.reply(&value, &self.fields)?;
         Ok(Ok(reply.into_bytes()))
     }
-}
 
-/// A table of strings.
-fn strings(lua: &Lua, texts: Arguments<'_>) -> mlua::Result<Table> {
-    lua.create_sequence_from(texts.iter().map(LuaString::wrap))
+    /// A table of strings, if there is time to make them.
+    fn strings(&self, texts: Arguments<'_>) -> mlua::Result<Table> {
+        let is_late = Cell::new(false);
+        // Empty ones cost nothing, and keep the length known beforehand.
+        let texts = texts.iter().enumerate().map(|(count, text)| {
+            is_late.set(is_late.get() || self.budget.admit_value(count).is_err());
+            LuaString::wrap(if is_late.get() { &[] } else { text })
+        });
+        let table = self.lua.create_sequence_from(texts)?;
+        if is_late.get() { Err(budget::too_late()) } else { Ok(table) }
+    }
 }
 
 /// What a script was ended with, as the text of an error reply.

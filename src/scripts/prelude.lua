@@ -4,7 +4,7 @@
 -- and returns its error like a value.
 
 local host = ...
-local pcall, rawget, select, type = pcall, rawget, select, type
+local pcall, rawget, select, tonumber, type, unpack = pcall, rawget, select, tonumber, type, unpack
 
 local is_sealed = {}
 
@@ -73,11 +73,43 @@ local function handled(handler, has_ended, ...)
 end
 local function xpcall(work, handler) return handled(handler, pcall(work)) end
 
+-- Scripts expect a text of `pcall`, also where a command or the host has failed.
+local function caught(has_ended, ...)
+  if has_ended then return true, ... end
+  local failure = ...
+  if type(failure) == "userdata" then return false, host.text_of_error(failure) end
+  local text = type(failure) == "table" and rawget(failure, "err")
+  return false, type(text) == "string" and text or failure
+end
+local function pcall_with_text(...) return caught(pcall(...)) end
+
+-- Lua counts the results in 32 bits, and writes beyond its stack if that overflows. It cannot from
+-- the first place on. What is no number at all is left to Lua's complaint.
+local PLACE_MAX = 2 ^ 30 - 1
+
+local function is_place(place)
+  place = tonumber(place) or 1
+  return -PLACE_MAX <= place and place <= PLACE_MAX
+end
+
+local function unpack_within(list, first, last)
+  if first == nil and last == nil then return unpack(list) end
+  if first ~= nil and type(list) == "table" then
+    -- The length of a list with gaps may be anything.
+    if last == nil then last = #list end
+    if not (is_place(first) and is_place(last)) then error("too many results to unpack", 2) end
+  end
+  return unpack(list, first, last)
+end
+
 -- Nothing ends these while they search, so the host is asked before. That takes longer than most
 -- searches. So each keeps, by pattern, the longest text that was admitted and with what else.
 local ADMITTED_MAX, ADMITTED_BYTES_MAX = 256, 256
 
 local function is_short(text) return type(text) == "string" and #text <= ADMITTED_BYTES_MAX end
+
+-- Only at a call can `gsub` be ended, and a table may hand each key on to a hundred others.
+local function looking_up(replacements) return function(key) return replacements[key] end end
 
 for _, name in ipairs({ "find", "match", "gmatch", "gfind", "gsub" }) do
   local search, lengths, manners, count = string[name], {}, {}, 0
@@ -85,7 +117,9 @@ for _, name in ipairs({ "find", "match", "gmatch", "gfind", "gsub" }) do
     -- For these two it is no anchor, and stands for itself.
     local has_caret = (name == "gmatch" or name == "gfind") and string.sub(pattern, 1, 1) == "^"
     local replacement = manner == true and "" or manner
-    host.admit_search(text, has_caret and "%" .. pattern or pattern, manner == true, replacement)
+    local is_plain = manner == true
+      or name == "find" and type(pattern) == "string" and not search(pattern, "[$*+?.([%%^-]")
+    host.admit_search(text, has_caret and "%" .. pattern or pattern, is_plain, replacement)
     if type(text) ~= "string" or not (is_short(pattern) and is_short(replacement)) then return end
     if count >= ADMITTED_MAX then
       -- A script may be ended between any two instructions: a manner is there only with its length.
@@ -104,6 +138,7 @@ for _, name in ipairs({ "find", "match", "gmatch", "gfind", "gsub" }) do
     if manners[pattern] ~= manner or type(text) ~= "string" or #text > lengths[pattern] then
       admit(text, pattern, manner)
     end
+    if name == "gsub" and type(third) == "table" then third = looking_up(third) end
     return search(text, pattern, third, fourth)
   end
 end
@@ -139,10 +174,10 @@ function redis.status_reply(text) return { ok = text } end
 function redis.replicate_commands() return true end
 
 local base = {
-  assert = assert, error = error, ipairs = ipairs, next = next, pairs = pairs, pcall = pcall,
+  assert = assert, error = error, ipairs = ipairs, next = next, pairs = pairs,
   rawequal = rawequal, rawget = rawget, select = select, setmetatable = setmetatable,
   getmetatable = getmetatable, tonumber = tonumber, tostring = tostring, type = type,
-  unpack = unpack, xpcall = xpcall, _VERSION = _VERSION,
+  pcall = pcall_with_text, unpack = unpack_within, xpcall = xpcall, _VERSION = _VERSION,
   math = sealed(math), string = sealed(string), table = sealed(table), cjson = sealed(host.cjson),
   redis = sealed(redis),
 }

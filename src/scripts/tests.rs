@@ -16,6 +16,10 @@ fn run(scripts: &mut Scripts, text: &str) -> Result<String, String> {
 /// Runs a script whose commands answer with the request's first argument, as it is in RESP; but
 /// for `words`, which answers with the request.
 fn run_with(scripts: &mut Scripts, text: &str, argument: &[u8]) -> Result<String, String> {
+    run_with_all(scripts, text, &[argument])
+}
+
+fn run_with_all(scripts: &mut Scripts, text: &str, arguments: &[&[u8]]) -> Result<String, String> {
     let call = |request: &[u8], reply: &mut Vec<u8>| {
         let mut parser = RequestParser::default();
         parser.parse(request, usize::MAX).expect("a request");
@@ -24,7 +28,7 @@ fn run_with(scripts: &mut Scripts, text: &str, argument: &[u8]) -> Result<String
         reply.extend_from_slice(if words.at(0) == b"words" { request } else { first });
     };
     let (mut request, mut parser) = (Vec::new(), RequestParser::default());
-    encode::request(&mut request, &[b"k1", b"k2", argument]);
+    encode::request(&mut request, &[&[&b"k1"[..], b"k2"], arguments].concat());
     parser.parse(&request, usize::MAX).expect("a request");
     let words = parser.arguments(&request);
     let given = Given { keys: words.before(2), arguments: words.from(2), version: Version::Resp2 };
@@ -44,6 +48,17 @@ fn values_change_between_lua_and_resp_as_in_redis() {
         ("return (('a=b'):gsub('(%w)=(%w)', '%2=%1'))", "$3 b=a "),
         ("return {xpcall(function() return 2, 3 end, error)}", "*3 :1 :2 :3 "),
         ("return {xpcall(function() error('a', 0) end, string.upper)}", "*2 $-1 $1 A "),
+        ("return {unpack({1, 2, 3})}", "*3 :1 :2 :3 "),
+        ("return {unpack({1, 2, 3}, 2)}", "*2 :2 :3 "),
+        ("return {unpack({[0] = 7, 1, 2}, '0', 1)}", "*2 :7 :1 "),
+        ("return select('#', unpack({}, nil, 3))", ":3 "),
+        ("return (('ab'):rep(1e3):rep(1e3):find(('x'):rep(50)))", "$-1 "),
+        ("local t = {1} return t[-2 ^ 31] == nil", ":1 "),
+        ("return {('a b'):gsub('%w', {a = 1, b = false})}", "*2 $3 1 b :2 "),
+        ("return {pcall(function(...) return ... end, 2, 3)}", "*3 :1 :2 :3 "),
+        ("return {pcall(redis.call, 'x', '-BAD it is\\r\\n')}", "*2 $-1 $9 BAD it is "),
+        ("return select(2, pcall(cjson.decode, 'x')):sub(1, 18)", "$18 ERR expected value "),
+        ("return select(2, pcall(error, {code = 7})).code", ":7 "),
         ("ARGV = {7} return ARGV", "*1 :7 "),
         ("ARGV = nil ARGV = {8} return ARGV", "*1 :8 "),
         ("return {0, {1, nil, 3, 4, 5, 6, 7, 8, 9, 10}, 2}", "*3 :0 *1 :1 :2 "),
@@ -73,6 +88,7 @@ fn values_change_between_lua_and_resp_as_in_redis() {
         ("return cjson.decode('[null, true, -1, 2.5]')[1] == cjson.null", ":1 "),
         (r#"return cjson.encode('\255\1\n"') == '"\255\\u0001\\n\\""'"#, ":1 "),
         ("return {map = {a = 1}}", "*2 $1 a :1 "),
+        ("return {{double = 2}, {double = 0.5}, {double = '2'}}", "*3 $1 2 $3 0.5 *0 "),
         ("#!lua flags=allow-stale\nreturn 1", ":1 "),
         ("return ('%d-%s'):format(4, ('x'):upper())", "$3 4-X "),
         (
@@ -134,6 +150,14 @@ fn a_script_that_fails_says_why_in_one_line_with_a_code() {
              return redis.call('x', ':1\\r\\n', unpack(t))",
             "ERR the arguments of this call are too long",
         ),
+        ("return {unpack({1, 2, 3}, 0, 2 ^ 31 - 1)}", "too many results to unpack"),
+        ("return {unpack({1, 2, 3}, '-2', '2147483647')}", "too many results to unpack"),
+        ("return {unpack({1, 2, 3}, -2 ^ 31)}", "too many results to unpack"),
+        ("return {unpack({1, 2, 3}, 2 ^ 31, 1)}", "too many results to unpack"),
+        ("return {unpack({1, 2, 3}, 1 - 2 ^ 30, 2 ^ 30 - 1)}", "too many results to unpack"),
+        ("return {unpack({1, 2, 3}, nil, 2 ^ 31 - 1)}", "too many results to unpack"),
+        ("return (('a'):rep(1e3):rep(1e3):gsub('()', '%1'))", "ERR this pattern may take too long"),
+        ("return (('a'):rep(1e3):rep(2e3):gsub('(a)', '%1'))", "this pattern may take too long"),
         ("table.insert({}, -5e6, 1)", "ERR this list is too long"),
         ("table.insert({}, 2 ^ 32 - 5e6, 1)", "ERR this list is too long"),
         ("local t = {} for i = 23, 0, -1 do t[2 ^ i] = 1 end table.remove(t, 1)", "is too long"),
@@ -172,6 +196,7 @@ fn a_script_is_ended_within_a_loop_of_the_library() {
     for work in [
         "s:gsub('.', string.gmatch(('a'):rep(1e3), '.-x'))",
         "s:gsub('.', setmetatable({s:sub(4e6), type}, {__index = pcall, __call = cjson.encode}))",
+        "local t = {} for i = 1, 98 do t = setmetatable({}, {__index = t}) end s:gsub('.', t)",
         "local list = {} for i = 1, 500 do list[i] = s end table.sort(list)",
     ] {
         let (done, outcome) = std::sync::mpsc::channel();
@@ -183,13 +208,33 @@ fn a_script_is_ended_within_a_loop_of_the_library() {
     }
 }
 
+/// They differ only where Lua's hash does not look, and would take a minute to become strings.
+#[test]
+fn a_script_is_ended_while_it_is_given_many_strings_that_are_alike() {
+    let alike = |number: u32| {
+        let mut text = vec![b'x'; 200];
+        text[194..199].copy_from_slice(format!("{number:05}").as_bytes());
+        text
+    };
+    let texts: Vec<_> = (0..60_000).map(alike).collect();
+    let texts: Vec<_> = texts.iter().map(Vec::as_slice).collect();
+    let mut reply = Vec::new();
+    encode::request(&mut reply, &texts);
+    for outcome in [
+        run_with_all(&mut Scripts::default(), "return 1", &texts),
+        run_with(&mut Scripts::default(), "return #redis.call('x', ARGV[1])", &reply),
+    ] {
+        assert!(outcome.is_err_and(|error| error.starts_with("ERR the script takes too long")));
+    }
+}
+
 /// An error of the host has a finalizer, which is called while a reply or JSON becomes a value.
 #[test]
 fn a_script_whose_calls_are_as_deep_as_can_be_keeps_its_limit_of_memory() {
     let mut scripts = unhurried();
     for call in ["redis.call('x')", "cjson.decode('[]')"] {
         let text = format!(
-            "local _, garbage = pcall(cjson.decode, '[') \
+            "local _, garbage = xpcall(cjson.decode, function(error) return error end) \
              local function dive() \
                if not pcall(dive) and garbage then garbage = nil for i = 1, 2e4 do {call} end end \
              end dive() return #('x'):rep(1e3):rep(6e4)"
@@ -268,13 +313,16 @@ fn numbers_reach_commands_with_all_their_digits() {
 }
 
 #[test]
-fn a_table_is_an_array_in_json_if_it_has_nothing_but_elements_without_gaps() {
+fn a_table_is_an_array_in_json_if_it_has_nothing_but_elements_with_few_gaps() {
     let mut scripts = unhurried();
     for (table, json) in [
         ("{}", "{}"),
         ("{true, false, -1, {}}", "[true,false,-1,{}]"),
         ("{[2] = 2, [1] = 1}", "[1,2]"),
-        ("{1, nil, 3}", r#"{"1":1,"3":3}"#),
+        ("{1, nil, 3}", "[1,null,3]"),
+        ("{[2] = 2}", "[null,2]"),
+        ("{[11] = 2}", r#"{"11":2}"#),
+        ("{[0] = 2}", r#"{"0":2}"#),
         ("{1, nil, 3, a = 4}", r#"{"1":1,"3":3,"a":4}"#),
         ("{1, [1.5] = 'a\\nb\"c'}", r#"{"1":1,"1.5":"a\nb\"c"}"#),
     ] {

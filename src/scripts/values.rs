@@ -17,6 +17,8 @@ const DEPTH_MAX: usize = 32;
 /// Bytes that may be written, counting some for each element.
 const BYTES_MAX: usize = 16 << 20;
 const ELEMENT_BYTES: usize = 16;
+/// An array in JSON that is longer has an element in half of its places at least, as in Redis.
+const SPARSE_LENGTH_MAX: usize = 10;
 /// Most replies are no longer.
 const USUAL_BYTES: usize = 64;
 /// After how many elements the clock is looked at.
@@ -101,7 +103,7 @@ impl<'a> Writer<'a> {
                     let text = text.to_string_lossy().replace(['\r', '\n'], " ");
                     encode::simple(&mut self.out, &text);
                 } else if let Value::Table(map) = table.raw_get::<Value>(&fields.map)? {
-                    let count = map.pairs::<Value, Value>().count();
+                    let count = self.count_pairs(&map)?;
                     encode::map(&mut self.out, self.version, count);
                     for pair in map.pairs::<Value, Value>() {
                         let (name, value) = pair?;
@@ -109,12 +111,12 @@ impl<'a> Writer<'a> {
                         self.reply_at(&value, fields, depth + 1)?;
                     }
                 } else if let Value::Table(members) = table.raw_get::<Value>(&fields.set)? {
-                    let count = members.pairs::<Value, Value>().count();
+                    let count = self.count_pairs(&members)?;
                     encode::set(&mut self.out, self.version, count);
                     for pair in members.pairs::<Value, Value>() {
                         self.reply_at(&pair?.0, fields, depth + 1)?;
                     }
-                } else if let Some(number) = table.raw_get::<Option<f64>>(&fields.double)? {
+                } else if let Some(number) = number_of(&table.raw_get(&fields.double)?) {
                     encode::double(&mut self.out, self.version, number);
                 } else if table.raw_get::<Value>(&fields.nothing)? == Value::Boolean(true) {
                     encode::nil_array(&mut self.out, self.version);
@@ -125,6 +127,14 @@ impl<'a> Writer<'a> {
             _ => encode::nil(&mut self.out, self.version),
         }
         Ok(())
+    }
+
+    /// To pass by a table takes as long as its room is, and longer where its keys have one hash.
+    fn count_pairs(&self, table: &Table) -> mlua::Result<usize> {
+        match self.budget.is_over() {
+            true => Err(too_long()),
+            false => Ok(table.pairs::<Value, Value>().count()),
+        }
     }
 
     /// Writes the elements before the first nil. Where a table has gaps they may be fewer than its
@@ -149,8 +159,8 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Writes JSON: a table is an array if it has nothing but elements one to so many, and an
-    /// object otherwise, also without any.
+    /// Writes JSON: a table is an array if it has nothing but elements from one on, with `null` in
+    /// its gaps unless those are too many. It is an object otherwise, also without any.
     pub fn json(&mut self, value: &Value) -> mlua::Result<()> {
         self.json_at(value, 0)
     }
@@ -234,37 +244,62 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// How many elements a table has, if those are one to so many and it has nothing else.
+/// As in Redis, a string is no number here: it may have megabytes of digits.
+fn number_of(value: &Value) -> Option<f64> {
+    value.as_f64().or(value.as_i64().map(|number| number as f64))
+}
+
+/// The last place of a table, if it has nothing but places and not too many gaps between them.
 fn length_as_array(table: &Table) -> mlua::Result<Option<usize>> {
-    let length = table.raw_len();
-    if length == 0 {
+    let place_of = |key: Value| key.as_usize().filter(|&place| place > 0);
+    // Objects are mostly told by their first key.
+    let first = table.pairs::<Value, bool>().next().transpose()?;
+    if first.and_then(|(key, _)| place_of(key)).is_none() {
         return Ok(None);
     }
-    let (mut count, mut has_others) = (0, false);
+    let (mut count, mut last) = (0, 0);
     table.for_each(|key: Value, _: bool| {
-        has_others |= !key.as_usize().is_some_and(|place| (1..=length).contains(&place));
+        last = last.max(place_of(key).unwrap_or(usize::MAX));
         count += 1;
         if count * ELEMENT_BYTES > BYTES_MAX { Err(too_long()) } else { Ok(()) }
     })?;
-    Ok((count == length && !has_others).then_some(length))
+    Ok((last <= SPARSE_LENGTH_MAX.max(2 * count)).then_some(last))
 }
 
 /// What a reply in RESP2 is to a script, and whether it is an error.
-pub fn to_lua(lua: &Lua, fields: &Fields, reply: &[u8]) -> mlua::Result<(Value, bool)> {
+pub fn to_lua(
+    lua: &Lua,
+    fields: &Fields,
+    budget: &Budget,
+    reply: &[u8],
+) -> mlua::Result<(Value, bool)> {
     let kind = match scan(reply) {
         Ok(Scanned::Reply { kind, .. }) if !matches!(kind, Kind::Map { .. }) => kind,
-        _ => return to_lua(lua, fields, b"-ERR the command has no reply in RESP2\r\n"),
+        _ => return to_lua(lua, fields, budget, b"-ERR the command has no reply in RESP2\r\n"),
     };
     let is_error = matches!(kind, Kind::Error { .. });
+    let mut count = 0;
+    let mut admit = || {
+        count += 1;
+        budget.admit_value(count)
+    };
+    let mut value = || value_of(lua, fields, kind, reply, &mut admit);
     if matches!(kind, Kind::Integer(_) | Kind::Nil) {
         // These take no memory.
-        return Ok((value_of(lua, fields, kind, reply)?, false));
+        return Ok((value()?, false));
     }
-    Ok((memory::decoding(lua, reply, || value_of(lua, fields, kind, reply))?, is_error))
+    Ok((memory::decoding(lua, reply, value)?, is_error))
 }
 
 /// The value for the reply that `reply` begins with, which was found to be whole and of this kind.
-fn value_of(lua: &Lua, fields: &Fields, kind: Kind, reply: &[u8]) -> mlua::Result<Value> {
+/// `admit` is asked before each element.
+fn value_of(
+    lua: &Lua,
+    fields: &Fields,
+    kind: Kind,
+    reply: &[u8],
+    admit: &mut impl FnMut() -> mlua::Result<()>,
+) -> mlua::Result<Value> {
     let table = |name: &LuaString, text: &[u8]| {
         let table = lua.create_table_with_capacity(0, 1)?;
         table.raw_set(name, lua.create_string(text)?)?;
@@ -283,7 +318,8 @@ fn value_of(lua: &Lua, fields: &Fields, kind: Kind, reply: &[u8]) -> mlua::Resul
             let (table, mut rest) = (lua.create_table_with_capacity(length, 0)?, &reply[start..]);
             for place in 1..=length {
                 let Ok(Scanned::Reply { kind, consumed }) = scan(rest) else { break };
-                table.raw_seti(place, value_of(lua, fields, kind, rest)?)?;
+                admit()?;
+                table.raw_seti(place, value_of(lua, fields, kind, rest, admit)?)?;
                 rest = &rest[consumed..];
             }
             Ok(Value::Table(table))
