@@ -600,6 +600,7 @@ impl Replica {
         self.tick_follower_reads(now, courier);
         self.tick_touches(courier);
         self.store.free_some();
+        self.store.compact_at_tick();
         self.expire(now.monotonic, courier);
         if self.raw.raft.raft_log.committed >= WRITABLE_INDEX_MAX {
             self.gathered_bytes_max = 0;

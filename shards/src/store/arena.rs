@@ -356,6 +356,11 @@ impl Arena {
         }
     }
 
+    /// Whether [`Arena::next_to_move`] may name an item. Not so once it has named none.
+    pub fn may_be_sparse(&self) -> bool {
+        self.suspects != 0 || self.emptied.is_some()
+    }
+
     /// An item that should be moved, for its page to become empty; nothing while no class is
     /// sparse. Whoever asks allocates anew, copies, and releases it, before asking again.
     pub fn next_to_move(&mut self) -> Option<Address> {

@@ -9,6 +9,7 @@
 use std::ops::Range;
 
 use super::chunks::{Chunks, Moved, Start};
+use super::compaction::MOVED_PER_LOST;
 use super::digest::{self, PIECE_BYTES};
 use super::long_runs::{LongRun, LongRuns};
 use super::pages::Pages;
@@ -22,7 +23,8 @@ const SMALL_BYTES_MAX: usize = Chunks::RUN_BYTES_MAX;
 /// left a third of the memory unused for some seconds.
 const MOVED_BYTES: usize = 64 << 10;
 const MOVED_PER_ADDED: usize = 6;
-/// Bytes that are moved at the start of one log entry at most, and that may be owed to later ones.
+/// Bytes that are moved for that at the start of one log entry at most, and that may be owed to
+/// later ones. Of those that were [lost](super::compaction), as many count.
 const MOVED_AT_ONCE_MAX: usize = 1 << 20;
 const OWED_BYTES_MAX: usize = 32 << 20;
 /// A long block that grows is given so much more room than it needs: one part in so many, which is
@@ -58,6 +60,8 @@ pub(super) struct Blocks {
     large: LongRuns,
     /// Bytes that may be moved for what was added.
     owed: usize,
+    /// Bytes of small blocks when some were last moved.
+    former_small_bytes: usize,
 }
 
 impl Blocks {
@@ -238,10 +242,18 @@ impl Blocks {
         self.free.push(number);
     }
 
+    /// Whether there are blocks to move.
+    pub fn is_sparse(&self) -> bool {
+        self.small.has_to_move()
+    }
+
     /// Moves some blocks out of chunks that little lies in.
     pub fn move_some(&mut self) {
         let mut budget = (MOVED_BYTES + self.owed).min(MOVED_AT_ONCE_MAX);
         self.owed -= self.owed.min(budget);
+        let former_bytes = std::mem::replace(&mut self.former_small_bytes, self.small.used_bytes());
+        let lost_bytes = former_bytes.saturating_sub(self.former_small_bytes);
+        budget += MOVED_PER_LOST * lost_bytes.min(MOVED_AT_ONCE_MAX);
         while budget > 0
             && let Some(Moved { owner, start: moved, bytes }) = self.small.move_one()
         {

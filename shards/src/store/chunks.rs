@@ -234,6 +234,16 @@ impl Chunks {
         self.bytes.copy(Self::byte_place(from), Self::byte_place(to), bytes);
     }
 
+    /// Bytes of the runs in use.
+    pub fn used_bytes(&self) -> usize {
+        self.used * UNIT_BYTES
+    }
+
+    /// Whether [`Chunks::move_one`] would move one.
+    pub fn has_to_move(&self) -> bool {
+        self.emptied.is_some() || self.is_sparse()
+    }
+
     /// Moves a run out of a chunk that is to become empty; nothing while little is free. Whoever
     /// asks tells the owner.
     pub fn move_one(&mut self) -> Option<Moved> {

@@ -685,6 +685,11 @@ impl Entries {
         self.arena.pages()
     }
 
+    /// Whether there may be entries or blocks to move.
+    pub fn may_be_sparse(&self) -> bool {
+        self.arena.may_be_sparse() || self.blocks.is_sparse()
+    }
+
     /// Moves some blocks to where they leave less unused.
     pub fn move_blocks(&mut self) {
         self.blocks.move_some();

@@ -21,6 +21,7 @@ mod arena;
 mod blocks;
 mod chunks;
 mod clock;
+mod compaction;
 mod digest;
 mod entries;
 mod expiry;
@@ -64,6 +65,7 @@ use crate::ids::{Eviction, Millis, Version};
 use crate::reply::{Replies, Reply, Status, Token};
 use alter::{examined, examined_bytes};
 use arena::{ARENA_BYTES_MAX, Address};
+use compaction::Compaction;
 use digest::Sum;
 use entries::{Content, Entries, Entry, NO_DEADLINE, NO_PLACE, Reference, Shape};
 use expiry::ExpiryIndex;
@@ -83,9 +85,6 @@ use touches::Touches;
 pub const EXPIRED_PER_ENTRY_MAX: usize = 64;
 /// Entries evicted in such a round after the limit was lowered, at most.
 pub(crate) const EVICTED_PER_ENTRY_MAX: usize = 64;
-/// Entries moved within memory in such a round, at most, so that sparse pages become empty: more
-/// than the round and the commands that go with it can free.
-const MOVED_PER_ENTRY_MAX: usize = 256;
 /// The largest limit of a shard, in bytes: what its addresses reach, less what is lost to pages
 /// that are partly free.
 pub const SHARD_BYTES_MAX: u64 = ARENA_BYTES_MAX / 4 * 3;
@@ -229,6 +228,7 @@ pub struct Store {
     /// Terms of all entries.
     terms: Sum,
     scrub: Scrub,
+    compaction: Compaction,
     bytes: u64,
     bytes_max: u64,
     /// What it may hold beyond that before it evicts: nothing, but on copies for scripts.
@@ -287,6 +287,7 @@ impl Store {
             key_secret: 0,
             terms: Sum::default(),
             scrub: Scrub::new(),
+            compaction: Compaction::default(),
             bytes: 0,
             bytes_max: settings.bytes_max.min(SHARD_BYTES_MAX),
             excess_bytes_max: 0,
@@ -330,7 +331,7 @@ impl Store {
             }
             self.evict_one(Address::NONE);
         }
-        self.move_some();
+        self.compact();
     }
 
     /// Gives some of the memory back that a flush has left. Nothing of it shows in the state.
@@ -888,29 +889,6 @@ impl Store {
             self.remove(victim);
             self.statistics.evicted += 1;
             self.warm_next_victim();
-        }
-    }
-
-    /// Moves some entries out of sparse pages and chunks.
-    fn move_some(&mut self) {
-        self.entries.move_blocks();
-        for _ in 0..MOVED_PER_ENTRY_MAX {
-            let Some(former) = self.entries.next_to_move() else { return };
-            let address = self.entries.copy(former);
-            let term = self.entries.get(address).term();
-            self.scrub.count_out(former, term);
-            self.scrub.count_in(address, term);
-            if self.entries.is_staged(address) {
-                self.stages.entry_moved(former, address);
-            } else {
-                let keys = StoredKeys { entries: &self.entries, secret: self.key_secret };
-                self.table.replace(keys.hash(address), former, address);
-            }
-            self.expiry.entry_moved(&self.entries, address);
-            let (policy, mut queue) = self.policy_and_queue();
-            queue.entry_moved(former, address);
-            policy.entry_moved(former, address);
-            self.entries.release_moved(former);
         }
     }
 

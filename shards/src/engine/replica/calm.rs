@@ -80,6 +80,7 @@ impl Replica {
             && self.is_compact()
             && self.store.touches_waiting() == 0
             && !self.store.has_memory_to_free()
+            && !self.store.may_be_sparse()
     }
 
     /// Takes the ticks that were counted in its place.

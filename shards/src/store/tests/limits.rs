@@ -209,6 +209,54 @@ fn memory_that_one_size_of_values_leaves_serves_another() {
     }
 }
 
+/// What entries of up to 32 KiB take in memory.
+fn bytes_of_pages_and_chunks(store: &Store) -> usize {
+    store.entries.pages() * (16 << 10) + store.entries.small_chunks() * (512 << 10)
+}
+
+/// A store with 32 MiB of such values, which were used in another order than they lie in.
+fn used_at_random(value_bytes: usize) -> (Bench, Vec<String>) {
+    let settings = StoreSettings { value_bytes_max: 1 << 20, ..settings(32 << 20) };
+    let (mut bench, mut random) = (Bench { store: Store::new(settings), version: 0 }, Random(1));
+    let count = (32 << 20) / cost(8, value_bytes);
+    let mut keys: Vec<_> = (0..count).map(|number| format!("{number:08}")).collect();
+    for _ in 0..2 {
+        keys.iter().for_each(|key| _ = bench.apply_unchecked(key, set(&vec![1; value_bytes])));
+        (1..keys.len()).for_each(|last| keys.swap(last, random.below(last as u64) as usize));
+    }
+    (bench, keys)
+}
+
+#[test]
+fn long_values_that_evict_short_ones_leave_little_of_their_memory_unused() {
+    for value_bytes in [400, 8_000] {
+        let (mut bench, _) = used_at_random(value_bytes);
+        let full = bytes_of_pages_and_chunks(&bench.store);
+        for count in 1..32 {
+            bench.apply_unchecked(&format!("long {count}"), set(&vec![2; 1 << 20]));
+            bench.store.begin_entry(Opening::at(Millis(1)));
+            let taken = bytes_of_pages_and_chunks(&bench.store) + (count << 20);
+            assert!(taken <= full + full / 4, "{taken} for {full} bytes, with {count} long values");
+        }
+        bench.store.check();
+    }
+}
+
+#[test]
+fn a_store_that_nobody_writes_to_gives_back_what_deleted_entries_have_left() {
+    for value_bytes in [400, 8_000] {
+        let (mut bench, keys) = used_at_random(value_bytes);
+        let full = bytes_of_pages_and_chunks(&bench.store);
+        keys[keys.len() / 4..].iter().for_each(|key| _ = bench.apply_unchecked(key, DELETE));
+        let digest = bench.store.digest();
+        (0..300).for_each(|_| bench.store.compact_at_tick());
+        let left = bytes_of_pages_and_chunks(&bench.store);
+        assert!(left <= full / 3 && !bench.store.may_be_sparse(), "{left} of {full} bytes");
+        assert_eq!(bench.store.digest(), digest);
+        bench.store.check();
+    }
+}
+
 #[test]
 fn a_lowered_limit_is_reached_in_steps_and_nothing_grows_meanwhile() {
     let count = 2 * EVICTED_PER_ENTRY_MAX as u64 + 100;
