@@ -120,6 +120,14 @@ fn part_with<T>(
     (number < count).then_some((place, number - start))
 }
 
+/// Gives back the room of parts that are gone: nothing accounts for it, and a queue that was long
+/// once would take ten times what it counts for.
+fn shrink_if_sparse<T>(parts: &mut Vec<T>) {
+    if parts.capacity() > 3 * parts.len() {
+        parts.shrink_to(parts.len() + parts.len() / 2);
+    }
+}
+
 #[derive(Clone, Debug, Default)]
 struct Group {
     count: usize,
@@ -546,6 +554,7 @@ impl Sequence {
             (count, behind) = (count + group.count, behind + 1);
         }
         let removed: Vec<_> = self.groups.drain(first..behind).collect();
+        shrink_if_sparse(&mut self.groups);
         self.writes += 1;
         for segment in removed.iter().flat_map(|group| &group.segments) {
             self.forget(segment);
@@ -880,8 +889,10 @@ impl Sequence {
         for segment in &former {
             group.count -= segment.count as usize;
         }
+        shrink_if_sparse(&mut group.segments);
         former.iter().for_each(|segment| self.forget(segment));
         self.balance(place.group);
+        shrink_if_sparse(&mut self.groups);
     }
 
     fn forget(&mut self, segment: &Segment) {
@@ -932,6 +943,7 @@ impl Sequence {
         let mut former = None;
         for group in &self.groups {
             assert!((1..=GROUP_SEGMENTS_MAX).contains(&group.segments.len()), "a group's size");
+            assert!(group.segments.capacity() <= 4 * group.segments.len(), "a group's room");
             let count: usize = group.segments.iter().map(|segment| segment.count as usize).sum();
             assert_eq!(count, group.count, "a group's count has drifted");
             for segment in &group.segments {
