@@ -573,7 +573,8 @@ impl Execution<'_, '_> {
     fn patience_at(&mut self, arguments: Arguments<'_>, position: usize) -> Option<Patience> {
         let seconds = std::str::from_utf8(arguments.at(position)).ok();
         let seconds = seconds.and_then(|text| text.parse::<f64>().ok());
-        let Some(seconds) = seconds.filter(|seconds| seconds.abs() < 1e9) else {
+        let Some(seconds) = seconds.filter(|seconds| seconds.abs() < (i64::MAX / 1_000) as f64)
+        else {
             self.error("ERR timeout is not a float or out of range");
             return None;
         };
@@ -584,7 +585,7 @@ impl Execution<'_, '_> {
         let now = self.context.now.monotonic.0;
         Some(match seconds {
             0.0 => Patience::Endless,
-            _ => Patience::Until(Nanos(now + (seconds * 1e9) as u64)),
+            _ => Patience::Until(Nanos(now.saturating_add((seconds * 1e9) as u64))),
         })
     }
 

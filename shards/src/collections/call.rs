@@ -176,7 +176,8 @@ impl Action {
     pub const WITHOUT_VALUES: u8 = 1;
     /// For `Deliver`: nothing becomes pending.
     pub const WITHOUT_PENDING: u8 = 1;
-    /// For `Claim` and `ClaimNext`: the answer has ids only, and this is no delivery.
+    /// For `Claim` and `ClaimNext`: the answer has ids only, and this is no delivery. For
+    /// `Describe`: it ends behind the first two, but for that of an earlier version.
     pub const ONLY_IDS: u8 = 1;
     /// For `Claim`: also entries that are not pending.
     pub const FORCE: u8 = 2;

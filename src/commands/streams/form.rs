@@ -250,12 +250,14 @@ fn groups(mut elements: Elements<'_>, version: Version, out: &mut Vec<u8>) {
 fn consumers(mut elements: Elements<'_>, version: Version, out: &mut Vec<u8>) {
     encode::array(out, elements.count() / 3);
     while let Some(name) = elements.next() {
-        encode::map(out, version, 3);
+        encode::map(out, version, 4);
         encode::bulk(out, b"name");
         encode::bulk(out, name.unwrap_or_default());
-        for field in ["pending", "idle"] {
+        // To ask in vain is no write, so only one time is known.
+        let [pending, idle] = [(); 2].map(|()| number(elements.next().flatten()));
+        for (field, number) in [("pending", pending), ("idle", idle), ("inactive", idle)] {
             encode::bulk(out, field.as_bytes());
-            encode::integer(out, number(elements.next().flatten()));
+            encode::integer(out, number);
         }
     }
 }

@@ -72,8 +72,11 @@ impl Reading {
     fn encode(&self, wanted: Wanted, out: &mut Vec<u8>) {
         let numbers = [self.count, 0];
         let Some([group, consumer]) = &self.consumer else {
-            let action = if wanted == Wanted::Now { Action::Describe } else { Action::After };
-            Call { numbers, ..call(action) }.encode(out);
+            match wanted {
+                Wanted::Now => Call { options: Action::ONLY_IDS, ..call(Action::Describe) },
+                _ => Call { numbers, ..call(Action::After) },
+            }
+            .encode(out);
             if let Wanted::After(id) = wanted {
                 push_element(out, &id.to_bytes());
             }
@@ -138,7 +141,9 @@ struct Reader {
     request_bytes: usize,
     version: Version,
     reading: Reading,
+    /// In the order in which they are asked, which begins behind so many of those that were named.
     streams: Vec<Stream>,
+    rotation: usize,
     /// What a stream has failed with, and its place.
     failure: Option<(Status, usize)>,
     phase: Phase,
@@ -273,7 +278,9 @@ impl Errand for Reader {
             self.phase = Phase::Begun;
         }
         self.pauses = FIRST_PAUSES;
-        true
+        // It comes back to one that it has passed only if it finds nothing, and meanwhile other
+        // consumers of its group would not hear of the entry.
+        self.reading.consumer.is_none() || part as usize >= self.passed
     }
 
     fn end_soon(&mut self) {
@@ -370,9 +377,9 @@ impl Reader {
 
     fn answer(&mut self, replies: &mut ReplyQueue, buffers: &mut BufferPool) {
         let version = self.version;
-        let found: Vec<_> = self
-            .streams
-            .iter_mut()
+        let first_named = self.streams.len() - self.rotation;
+        let (later, earlier) = self.streams.split_at_mut(first_named);
+        let found: Vec<_> = (earlier.iter_mut().chain(later))
             .filter_map(|stream| Some((stream.key.clone(), stream.found.take()?)))
             .collect();
         // What was delivered is told, whatever has become of the others. Otherwise a stream that
@@ -612,13 +619,23 @@ fn begin(
         let is_promising = !looks || wanted != Wanted::Undelivered;
         Stream { key: key.to_vec(), shard, wanted, is_promising, found: None }
     };
-    let streams = keys.iter().zip(wanted).map(stream).collect();
+    let mut streams: Vec<_> = keys.iter().zip(wanted).map(stream).collect();
+    // Were the same asked first each time, those with a backlog would keep the others unread.
+    let rotation = match streams.len() {
+        ..=STREAMS_AT_ONCE => 0,
+        count => {
+            let lot = [execution.connection.id(), sequence].map(u32::to_le_bytes);
+            xxh3_64(lot.as_flattened()) as usize % count
+        }
+    };
+    streams.rotate_left(rotation);
     execution.connection.errand = Some(Box::new(Reader {
         sequence,
         request_bytes: execution.request.len(),
         version: execution.settings.version,
         reading,
         streams,
+        rotation,
         failure: None,
         phase: if looks { Phase::Unseen } else { Phase::Begun },
         passed: 0,

@@ -105,14 +105,41 @@ fn who_is_told_of_entries_asks_their_streams_alone_whenever_he_hears_of_them() {
         rig.waiting.asked.last().and_then(|wait| wait.waiter).expect("it waits").sequence;
     assert!(rig.session.offer(sequence, 12));
     rig.feed(b"");
-    // One that it has passed, and one that it has not.
-    assert!(rig.session.offer(sequence, 3) && rig.session.offer(sequence, 17));
+    assert!(!rig.session.offer(sequence, 3), "it has passed that one: the next consumer is told");
+    assert!(rig.session.offer(sequence, 17));
     let asked = [(); 4].map(|()| {
         let parts: Vec<_> = rig.requests.requests().iter().map(|asked| asked.token.part).collect();
         at_once(&mut rig);
         parts
     });
     assert_eq!(asked, [&[12][..], &[17], &[3], &[]]);
+}
+
+#[test]
+fn streams_with_a_backlog_keep_no_other_unread() {
+    let mut rig = Rig::with_store();
+    let names: Vec<_> = (10..30).map(|number| format!("s{number}")).collect();
+    for name in &names {
+        (0..4).for_each(|_| drop(rig.command(&format!("XADD {name} * f {}", "v".repeat(40_000)))));
+    }
+    let read = format!("XREAD STREAMS {}{}", names.join(" "), " 0".repeat(20));
+    let mut unread = names.clone();
+    for _ in 0..30 {
+        let reply = rig.command(&read);
+        let told: Vec<_> = reply.lines().filter(|line| line.starts_with('s')).collect();
+        assert!(told.len() == 8 && told.is_sorted(), "{told:?}");
+        unread.retain(|name| !told.contains(&name.as_str()));
+    }
+    assert_eq!(unread, [""; 0]);
+}
+
+#[test]
+fn who_waits_for_as_many_seconds_as_a_number_can_have_is_not_refused() {
+    for seconds in ["2147483647", "9000000000000000"] {
+        let mut rig = Rig::with_store();
+        assert_eq!(rig.command(&format!("BLPOP l {seconds}")), "");
+        assert!(rig.session.patience(rig.now.monotonic).is_some_and(|left| !left.is_zero()));
+    }
 }
 
 #[test]

@@ -115,7 +115,7 @@ impl Segmented {
                 let after = id_at(call, 0)?;
                 self.copy_entries(after, call.numbers[0], answer);
             }
-            Action::Describe => self.describe(answer),
+            Action::Describe => self.describe(call, answer),
             _ => self.ask_groups(now, call, answer)?,
         }
         Ok(self.len() as i64)
@@ -204,17 +204,27 @@ impl Segmented {
         }
     }
 
-    fn describe(&self, answer: &mut Vec<u8>) {
+    fn describe(&self, call: &Call<'_>, answer: &mut Vec<u8>) {
         let head = self.head();
         push_element(answer, &head.last.to_bytes());
         push_element(answer, &head.removed.to_bytes());
+        if call.has(Action::ONLY_IDS) {
+            return;
+        }
         for number in [head.added, self.len() as u64, self.group_count() as u64] {
             push_element(answer, &number.to_le_bytes());
         }
         let last = self.records.last();
         let last = last.and_then(|place| self.records.packed(place).records(self.kind).last());
         let ends = self.records.ordered_from(&[]).next().into_iter().chain(last);
-        ends.take_while(|record| push_if_fits(answer, record)).for_each(drop);
+        for record in ends {
+            let without = answer.len();
+            push_element(answer, record.name);
+            push_element(answer, record.rest);
+            if answer.len() > ANSWER_BYTES_MAX {
+                return answer.truncate(without);
+            }
+        }
     }
 
     /// Adds an entry.
