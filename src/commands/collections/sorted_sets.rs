@@ -130,7 +130,9 @@ fn score_bound(text: &[u8]) -> Option<Bound<'_>> {
         [b'(', text @ ..] => (true, text),
         text => (false, text),
     };
-    Some(Bound::Score { score: parse_float(text)?, is_excluded })
+    // Unlike a score it may be too large for any number: .NET rounds its largest one up.
+    let score: f64 = std::str::from_utf8(text).ok()?.parse().ok()?;
+    (!score.is_nan()).then_some(Bound::Score { score, is_excluded })
 }
 
 /// One end of a range of names: `-`, `+`, or a name with `[` or `(` in front.

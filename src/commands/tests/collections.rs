@@ -78,6 +78,7 @@ fn a_scan_of_a_collection_finds_what_matches_at_once() {
             ("HSET h apple 1 pear 2", ":2"),
             ("HSCAN h 0 MATCH a* COUNT 1", "*2 $1 0 *2 $5 apple $1 1"),
             ("ZADD z 1 apple 2 pear", ":2"),
+            ("ZCOUNT z -1e400 1.79769313486232E+308", ":2"),
             ("ZSCAN z 0 MATCH p*", "*2 $1 0 *2 $4 pear $1 2"),
             ("SSCAN none 0", "*2 $1 0 *0"),
             ("SSCAN none x", "-ERR_invalid_cursor"),
