@@ -475,8 +475,14 @@ impl<'f> Stage<'f> {
                 return Err(Failure::Error(errors::READS_TOO_MUCH.to_owned()));
             }
             let request = ParsedRequest::new(request, &parser);
-            if self.call(request, context, &mut replies) == Some(errors::STREAM_ON_COPY) {
-                return Err(Failure::Error(errors::STREAM_IN_TRANSACTION.to_owned()));
+            match self.call(request, context, &mut replies) {
+                Some(errors::STREAM_ON_COPY) => {
+                    return Err(Failure::Error(errors::STREAM_IN_TRANSACTION.to_owned()));
+                }
+                Some(text @ errors::TRANSACTION_TOO_LARGE) => {
+                    return Err(Failure::Error(text.to_owned()));
+                }
+                _ => {}
             }
             // What is a script by itself was not carried out, and waits.
             for script in context.scripts.take_waiting() {

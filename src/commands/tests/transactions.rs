@@ -172,6 +172,35 @@ fn a_transaction_fails_if_a_watched_key_has_changed() {
 }
 
 #[test]
+fn a_transaction_fails_if_its_client_has_copied_a_watched_key_that_came_and_went() {
+    for (is_there, outcome) in [(true, "*-1\r\n"), (false, "*1\r\n:1\r\n")] {
+        let mut rig = Rig::with_store();
+        rig.command("WATCH {k}job");
+        // The key is named by no other command of this client.
+        let in_script = |rig: &mut Rig, words: &str| {
+            rig.command(&format!("EVAL return(redis.call({words})) 1 {{k}}job"))
+        };
+        if is_there {
+            assert_eq!(in_script(&mut rig, "'SET',KEYS[1],1"), "+OK\r\n");
+        }
+        rig.command("COPY {k}job {k}mine");
+        in_script(&mut rig, "'DEL',KEYS[1]");
+        dialogue(&mut rig, &[("MULTI", "+OK"), ("INCR k", "+QUEUED")]);
+        assert_eq!(rig.command("EXEC"), outcome);
+    }
+}
+
+#[test]
+fn a_transaction_with_a_script_and_too_long_a_value_does_nothing() {
+    let mut rig = rig_before_long_answers();
+    rig.command("MULTI");
+    rig.request(&[b"SET", b"{k}long", &vec![b'v'; 2 << 20]]);
+    dialogue(&mut rig, &[("EVAL redis.call('INCR',KEYS[1]) 1 k", "+QUEUED")]);
+    assert!(rig.command("EXEC").contains("no value above 1 MiB"));
+    dialogue(&mut rig, &[("EXISTS k", ":0")]);
+}
+
+#[test]
 fn a_transaction_is_not_carried_out_behind_a_watch_that_has_failed() {
     let mut rig = Rig::new(PortKind::AnyCore);
     let execute = |rig: &mut Rig, outcome: &str| {

@@ -39,7 +39,7 @@ impl Asked {
     fn has_found(&self, answer: &Reply) -> bool {
         answer.version != Version(0)
             || answer.flags != 0
-            || self.needs_key && answer.status == Status::Ok
+            || self.needs_key && matches!(answer.status, Status::Ok | Status::Exists)
     }
 }
 
@@ -75,6 +75,9 @@ impl AbsentKeys {
                         each(commands).enumerate().filter(|(_, part)| self.keys.contains(part.key));
                     let numbers = Some(watched.map(|(number, _)| number).collect());
                     Asked { numbers, needs_key: each(commands).all(|part| needs_key(&part)) }
+                }
+                Operation::TakeOver { from, .. } if self.keys.contains(from) => {
+                    Asked { numbers: None, needs_key: true }
                 }
                 _ if self.keys.contains(command.key) => {
                     Asked { numbers: None, needs_key: needs_key(&command) }
