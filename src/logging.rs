@@ -8,8 +8,9 @@
 //! core must not wait for that. Lines beyond [`LINES_MAX`] that wait are dropped. What waits when
 //! the process ends is written by [`flush`].
 
-use std::io::{self, IsTerminal as _};
+use std::io::{self, IsTerminal as _, Write as _};
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::EnvFilter;
@@ -19,6 +20,8 @@ use crate::config::LogFormat;
 
 /// Lines that may wait to be written: some megabytes.
 const LINES_MAX: usize = 16_384;
+/// How long the end of the process waits for them.
+const FLUSH_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Whose end has the waiting lines written.
 static GUARD: Mutex<Option<WorkerGuard>> = Mutex::new(None);
@@ -49,7 +52,28 @@ pub fn init(filter: &str, format: LogFormat) {
     }
 }
 
-/// Writes what waits, before the process ends. Waits for a second at most; the log is over then.
-pub fn flush() {
-    drop(GUARD.lock().unwrap_or_else(PoisonError::into_inner).take());
+/// Writes what waits and then `last_words`, before the process ends. The log is over then. Whoever
+/// reads it cannot keep the process for longer than [`FLUSH_DEADLINE`].
+pub fn flush(last_words: Option<String>) {
+    let write = move || {
+        let guard = GUARD.lock().unwrap_or_else(PoisonError::into_inner).take();
+        drop(guard);
+        last_words.iter().for_each(|words| say(words));
+    };
+    let (done, is_done) = flume::bounded::<()>(0);
+    let aside = write.clone();
+    let writer = std::thread::Builder::new().spawn(move || {
+        aside();
+        drop(done);
+    });
+    match writer {
+        Ok(_) => _ = is_done.recv_timeout(FLUSH_DEADLINE),
+        // That there are no threads to be had may be what has to be said.
+        Err(_) => write(),
+    }
+}
+
+/// Writes a line for a human to the standard error output, which nobody may read any more.
+pub fn say(line: &str) {
+    let _ = writeln!(io::stderr(), "{line}");
 }

@@ -33,7 +33,5 @@ use mimalloc::MiMalloc;
 static ALLOCATOR: MiMalloc = MiMalloc;
 
 fn main() -> ExitCode {
-    let code = cli::run(node::run);
-    logging::flush();
-    code
+    cli::run(node::run)
 }

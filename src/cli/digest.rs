@@ -83,7 +83,7 @@ pub fn run(node: &Node) -> Result<(), CommandError> {
     io::stdout().write_all(table.as_bytes())?;
     if !unanswered.is_empty() {
         let nodes: Vec<String> = unanswered.iter().map(u16::to_string).collect();
-        eprintln!("coracle: no answer from the nodes {}", nodes.join(", "));
+        crate::logging::say(&format!("coracle: no answer from the nodes {}", nodes.join(", ")));
     }
     match problems.is_empty() {
         true => Ok(()),

@@ -74,18 +74,15 @@ fn command() -> Command {
 /// Runs the command line of this process. `serve` runs a node until it was told to stop.
 pub fn run(serve: impl FnOnce(NodeConfig) -> Result<(), NodeError>) -> ExitCode {
     let matches = command().get_matches();
-    match dispatch(&matches, serve) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(CommandError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            eprintln!("coracle: {error}");
-            match error {
-                CommandError::NotBegun(_) => ExitCode::from(NOT_BEGUN),
-                CommandError::Failed(_) | CommandError::Output(_) => ExitCode::from(FAILED),
-            }
-        }
+    let error = match dispatch(&matches, serve) {
+        Err(CommandError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => None,
+        outcome => outcome.err(),
+    };
+    logging::flush(error.as_ref().map(|error| format!("coracle: {error}")));
+    match error {
+        None => ExitCode::SUCCESS,
+        Some(CommandError::NotBegun(_)) => ExitCode::from(NOT_BEGUN),
+        Some(CommandError::Failed(_) | CommandError::Output(_)) => ExitCode::from(FAILED),
     }
 }
 

@@ -133,6 +133,6 @@ async fn drain_and_stop(face: &Face) {
 
 /// Ends the process where it stands, but for the lines of its log.
 fn end(code: i32) -> ! {
-    logging::flush();
+    logging::flush(None);
     process::exit(code)
 }

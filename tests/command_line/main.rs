@@ -4,8 +4,10 @@
 //! Only the binary is used. Clusters run one after another; their ports lie below those that the
 //! system gives out by itself, and each cluster has a range of its own.
 
-use std::io::{BufRead as _, BufReader, Read as _};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -268,6 +270,21 @@ fn what_cannot_begin_has_exit_code_2_and_one_line_that_names_it() {
     let typo = coracle(&["serve"]).env("CORACLE_SHRADS", "1").output().expect("the binary runs");
     assert_eq!(typo.status.code(), Some(2));
     assert!(text(&typo.stderr).contains("`CORACLE_SHARDS`"), "{}", text(&typo.stderr));
+}
+
+#[test]
+fn a_failure_has_its_exit_code_although_nobody_reads_why() {
+    for is_reader_gone in [true, false] {
+        let (reader, mut writer) = UnixStream::pair().expect("sockets");
+        writer.set_nonblocking(true).expect("not blocking");
+        while writer.write(&[0]).is_ok() {}
+        writer.set_nonblocking(false).expect("blocking");
+        let _reader = (!is_reader_gone).then_some(reader);
+        let mut command = coracle(&["serve", "--shards=0"]);
+        let mut child = command.stderr(OwnedFd::from(writer)).spawn().expect("the binary runs");
+        let status = wait_for("it ends", || child.try_wait().expect("a child"));
+        assert_eq!(status.code(), Some(2), "{status}");
+    }
 }
 
 #[test]
