@@ -141,7 +141,8 @@ pub fn check_host(
 }
 
 /// Clients must not take the descriptors of links that are down: those could not come up again.
-/// Other nodes are taken to have as many cores as this one.
+/// Nor must they and clients of HTTP take those of the log. Other nodes are taken to have as many
+/// cores as this one.
 fn allow_connections(
     files: u64,
     cores: u16,
@@ -161,8 +162,9 @@ fn allow_connections(
         );
     }
     // That is a guess and the worst case, so clients keep a quarter in any event.
-    let of_links = (DESCRIPTORS_PER_LINK_MAX * links).min((files - own) / 4 * 3);
-    let room = usize::try_from(files - own - of_links).unwrap_or(usize::MAX);
+    let of_others = DESCRIPTORS_PER_LINK_MAX * links + crate::control::HTTP_CONNECTIONS_MAX as u64;
+    let of_others = of_others.min((files - own) / 4 * 3);
+    let room = usize::try_from(files - own - of_others).unwrap_or(usize::MAX);
     if room < connections {
         tracing::warn!(
             wanted = connections,
@@ -314,10 +316,10 @@ mod tests {
     fn connections_are_limited_to_the_descriptors_there_are() {
         let allowed = |files, wanted| allow_connections(files, 2, 1, wanted).map(|a| a.connections);
         assert_eq!(allowed(20_000, 10_000).expect("room"), 10_000);
-        assert_eq!(allowed(1_024, 10_000).expect("some room"), 1_024 - 192);
+        assert_eq!(allowed(1_024, 10_000).expect("some room"), 1_024 - 192 - 128);
         assert!(allowed(192, 10_000).is_err());
         let beside_links = |files| allow_connections(files, 64, 3, 1 << 20).map(|a| a.connections);
-        assert_eq!(beside_links(65_536).expect("room"), 65_536 - 65 * 64 - 24_576);
+        assert_eq!(beside_links(65_536).expect("room"), 65_536 - 65 * 64 - 24_576 - 128);
         assert_eq!(beside_links(65 * 64 + 400).expect("some room"), 100);
     }
 

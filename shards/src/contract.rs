@@ -541,6 +541,8 @@ pub struct ReplicaStatus {
     pub matched: Index,
     /// How many entries it lacks.
     pub lag: u64,
+    /// Whether it lacks much, however few entries that are: the whole store, or many bytes.
+    pub is_far_behind: bool,
     /// What it said of itself. The leader does not know who is being rebuilt; a learner may be.
     pub health: Health,
     /// Whether it has said anything lately. Who has not counts for no majority.

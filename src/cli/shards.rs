@@ -247,7 +247,7 @@ fn watch(node: &Node, json: bool) -> Result<(), CommandError> {
     loop {
         match look(node, json) {
             Ok(text) => write!(out, "{clear}{text}")?,
-            Err(error) if json => eprintln!("coracle: {error}"),
+            Err(error) if json => crate::logging::say(&format!("coracle: {error}")),
             Err(error) => writeln!(out, "{clear}{error}")?,
         }
         if clear.is_empty() && !json {
@@ -278,13 +278,13 @@ fn recover(node: &Node, shard: u16, from: u16, is_accepted: bool) -> Result<(), 
          - Replicas on other nodes are discarded, whatever they hold.\n\
          Do this only if most replicas of the shard are lost for good. It cannot be undone."
     );
-    eprintln!("{warning}");
+    crate::logging::say(&warning);
     if !is_accepted {
         if !io::stdin().is_terminal() {
             let reason = "the loss of data must be accepted, with --accept-data-loss";
             return Err(CommandError::NotBegun(reason.into()));
         }
-        eprint!("Type \"yes\" to go on: ");
+        io::stderr().write_all(b"Type \"yes\" to go on: ")?;
         let mut answer = String::new();
         io::stdin().read_line(&mut answer)?;
         if answer.trim() != "yes" {
@@ -392,6 +392,7 @@ mod tests {
             role,
             matched: 9,
             lag,
+            far_behind: false,
             health: HealthView::Sound,
         };
         ShardView {

@@ -265,6 +265,7 @@ impl Collector {
                 role: status.role.into(),
                 matched: status.applied.0,
                 lag: status.commit.0.saturating_sub(status.applied.0),
+                far_behind: false,
                 health: status.health.into(),
             }];
         }
@@ -274,6 +275,7 @@ impl Collector {
             role: replica.role.into(),
             matched: replica.matched.0,
             lag: replica.lag,
+            far_behind: replica.is_far_behind,
             health: match replica.is_heard {
                 true => replica.health.into(),
                 false => HealthView::Unreachable,

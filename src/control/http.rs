@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::extract::rejection::JsonRejection;
 use axum::extract::{DefaultBodyLimit, Path, Query, Request, State};
@@ -22,6 +22,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use serde::Deserialize;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 
@@ -42,7 +43,7 @@ use crate::net::protection::TLS_HANDSHAKE;
 
 /// Connections at a time. Probes, a scraper and a few operators need a handful. One more takes the
 /// place of the oldest that has asked for nothing but probes, or is closed at once.
-const CONNECTIONS_MAX: usize = 128;
+pub const CONNECTIONS_MAX: usize = 128;
 /// How long a client may take to send the head of a request, or to stay idle between two.
 const HEAD_DEADLINE: Duration = Duration::from_secs(10);
 /// How long a request may take from its head to its answer.
@@ -69,6 +70,8 @@ pub struct Face {
     pub started_unix_s: u64,
     /// What other nodes [prove](super::proof) the password with, in this life.
     pub challenge: u64,
+    /// What the nodes have last answered for probes, and when.
+    pub probed: Arc<Mutex<Option<(Instant, Arc<ShardsView>)>>>,
 }
 
 /// The routes.
@@ -93,16 +96,26 @@ pub fn router(face: Arc<Face>) -> Router {
         .with_state(face)
 }
 
-/// Whether a connection has been let in for more than a probe.
-#[derive(Clone, Debug, Default)]
-struct Admitted(Arc<AtomicBool>);
+/// What a connection has asked for.
+#[derive(Debug, Default)]
+struct Asked {
+    /// More than a probe, and it was let in.
+    is_admitted: AtomicBool,
+    /// A probe that is not answered yet. That takes half a second while a node is silent.
+    is_probing: AtomicBool,
+}
 
 /// Makes room for one more connection, if any may be ended for it. Else whoever can reach the port
 /// could keep out the probes by which a node is restarted.
-fn make_room(open: &mut Vec<(JoinHandle<()>, Admitted)>) -> bool {
+fn make_room(open: &mut Vec<(JoinHandle<()>, Arc<Asked>)>) -> bool {
     open.retain(|(task, _)| !task.is_finished());
+    let asked = open.iter().map(|(_, asked)| asked).enumerate();
+    let strangers = asked.filter(|(_, asked)| !asked.is_admitted.load(Ordering::Relaxed));
+    // The newest have had no time to ask.
+    let older = strangers.clone().take(strangers.count().div_ceil(2));
     if open.len() >= CONNECTIONS_MAX
-        && let Some(oldest) = open.iter().position(|(_, is)| !is.0.load(Ordering::Relaxed))
+        && let Some((oldest, _)) =
+            older.min_by_key(|(_, asked)| asked.is_probing.load(Ordering::Relaxed))
     {
         open.remove(oldest).0.abort();
     }
@@ -124,15 +137,15 @@ pub async fn serve(listener: TcpListener, routes: Router, certificates: Option<C
         if !make_room(&mut open) {
             continue;
         }
-        let (admitted, certificates) = (Admitted::default(), certificates.clone());
-        let routes = routes.clone().layer(Extension(admitted.clone()));
+        let (asked, certificates) = (Arc::<Asked>::default(), certificates.clone());
+        let routes = routes.clone().layer(Extension(asked.clone()));
         let task = tokio::spawn(async move {
             let shaken = tokio::time::timeout(HEAD_DEADLINE, shake_hands(stream, certificates));
             if let Ok(Some(stream)) = shaken.await {
                 converse(stream, routes).await;
             }
         });
-        open.push((task, admitted));
+        open.push((task, asked));
         // Who was ended closes his descriptor, and who is new gets a word in.
         tokio::task::yield_now().await;
     }
@@ -177,14 +190,16 @@ async fn let_in(State(face): State<Arc<Face>>, request: Request, next: Next) -> 
     let passwords = &face.collector.config().passwords;
     let shown = request.headers().get(header::AUTHORIZATION);
     let password = shown.and_then(|shown| shown.as_bytes().strip_prefix(b"Bearer "));
+    let asked = request.extensions().get::<Arc<Asked>>().cloned().unwrap_or_default();
     if matches!(request.uri().path(), "/healthz" | "/readyz") {
-        return next.run(request).await;
+        asked.is_probing.store(true, Ordering::Relaxed);
+        let response = next.run(request).await;
+        asked.is_probing.store(false, Ordering::Relaxed);
+        return response;
     }
     let is_known = !passwords.are_required() || password.is_some_and(|text| passwords.admit(text));
     if let Some(request) = if is_known { Some(request) } else { proven(&face, request).await } {
-        if let Some(Admitted(is_admitted)) = request.extensions().get() {
-            is_admitted.store(true, Ordering::Relaxed);
-        }
+        asked.is_admitted.store(true, Ordering::Relaxed);
         return next.run(request).await;
     }
     let reason = "the password is needed: `Authorization: Bearer PASSWORD`";
@@ -252,8 +267,25 @@ async fn healthz(State(face): State<Arc<Face>>) -> Response {
     }
 }
 
+/// What the nodes answer to the question that is under way, or else to a new one. However many
+/// probes there are, which need no password, they take one descriptor for each other node.
+async fn probed_shards(face: Arc<Face>) -> Arc<ShardsView> {
+    let came = Instant::now();
+    let mut latest = face.probed.clone().lock_owned().await;
+    if let Some((_, view)) = latest.as_ref().filter(|(answered, _)| *answered > came) {
+        return view.clone();
+    }
+    // It goes on for the others if this probe is ended.
+    let question = tokio::spawn(async move {
+        let view = Arc::new(cluster::all_shards(&face.collector).await);
+        *latest = Some((Instant::now(), view.clone()));
+        view
+    });
+    question.await.unwrap_or_default()
+}
+
 async fn readyz(State(face): State<Arc<Face>>) -> Response {
-    let shards = cluster::all_shards(&face.collector).await;
+    let shards = probed_shards(face.clone()).await;
     let report = face.collector.report().await;
     let draining = face.draining.load(Ordering::Relaxed);
     let view = readiness::judge(&face.collector, &report, &shards, draining);

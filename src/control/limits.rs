@@ -30,7 +30,7 @@ const ANSWER_BYTES_MAX: usize = 4_096;
 #[derive(Debug, thiserror::Error)]
 pub enum LimitsError {
     /// The data port takes no connection.
-    #[error("this node's data port does not answer ({0}); nothing was done")]
+    #[error("this node's data port takes no connection ({0}); nothing was done")]
     Unreachable(std::io::Error),
     /// It was refused.
     #[error("{0}")]
@@ -133,7 +133,14 @@ async fn ask(
     if let Some(password) = password {
         let mut request = Vec::new();
         encode::request(&mut request, &[b"AUTH", password.as_bytes()]);
-        exchange(&mut *stream, &request).await?;
+        let refusal = match exchange(&mut *stream, &request).await {
+            Ok(answer) if answer == "+OK" => None,
+            Ok(answer) => Some(answer),
+            Err(_) => Some("the connection has ended".to_owned()),
+        };
+        if let Some(refusal) = refusal {
+            return Err(LimitsError::Unreachable(std::io::Error::other(refusal)));
+        }
     }
     let mut request = "CONFIG SET".to_owned();
     if let Some(bytes) = wish.memory_bytes {

@@ -35,6 +35,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::config::NodeConfig;
+pub use http::CONNECTIONS_MAX as HTTP_CONNECTIONS_MAX;
 use messages::ControlRequest;
 
 /// How long the cores have to hand their leaderships over before a stop.
@@ -131,6 +132,7 @@ impl ControlHandle {
             draining: AtomicBool::new(false),
             started_unix_s: since_epoch.as_secs(),
             challenge: crate::startup::random().map_err(io::Error::other)?,
+            probed: Arc::default(),
         });
         let ended = |_| io::Error::other("the control thread has ended");
         Ok(self.begin.try_send((face, listener)).map_err(ended)?)

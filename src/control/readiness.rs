@@ -79,7 +79,9 @@ pub fn judge(
         let own = replicas.find(|replica| replica.node == collector.config().node.0);
         // Nobody lacks what is not committed: thousands of transactions may be under way.
         let lag = shard.zip(own).map_or(0, |(view, own)| view.commit.saturating_sub(own.matched));
-        reasons.extend(replica_reason(status, lag));
+        let far_behind = own.filter(|own| own.far_behind);
+        let far_behind = far_behind.map(|_| format!("shard {} is far behind", status.shard));
+        reasons.extend(replica_reason(status, lag).or(far_behind));
     }
     for shard in (0..placement.shards()).map(ShardId) {
         let wanted = placement.rank(shard, collector.config().node).is_some();

@@ -56,6 +56,7 @@ struct Script {
     health: BTreeMap<(NodeId, ShardId), Health>,
     unheard: BTreeSet<NodeId>,
     follower_lag: Option<u64>,
+    far_behind: Option<NodeId>,
     /// What leaders have committed, if not what they have themselves.
     leader_commit: Option<Index>,
     /// A node whose replicas are late with applying.
@@ -85,6 +86,7 @@ fn report(config: &NodeConfig, core: CoreIndex, script: &Script) -> CoreReport {
                 true => 0,
                 false => script.follower_lag.unwrap_or(2),
             },
+            is_far_behind: node != config.node && script.far_behind == Some(node),
             health: Health::Sound,
             is_heard: !script.unheard.contains(&node),
         };
@@ -420,6 +422,15 @@ fn a_node_that_lacks_entries_by_the_word_of_the_leaders_is_not_ready() {
 }
 
 #[test]
+fn a_node_that_lacks_few_entries_and_needs_a_snapshot_is_not_ready() {
+    let cluster = cluster();
+    locked(&cluster.script).far_behind = Some(NodeId(2));
+    let (status, text) = cluster.get(2, "/readyz");
+    assert!(status == 503 && text.contains("shard 0 is far behind"), "{text}");
+    assert_eq!(cluster.get(1, "/readyz").0, 200);
+}
+
+#[test]
 fn a_node_that_is_late_with_applying_few_long_entries_is_not_ready() {
     let cluster = cluster();
     locked(&cluster.script).late = Some(NodeId(2));
@@ -601,6 +612,49 @@ fn connections_that_ask_nothing_keep_no_probe_out() {
     let _idle: Vec<_> = (0..200).map(connect).collect();
     let probe = b"GET /healthz HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
     assert!(raw(cluster.address(1), probe).contains(" 200 "));
+}
+
+/// Node 1 alone, and the port of a node 2 that answers nothing.
+fn beside_a_silent_node() -> (Cluster, TcpListener) {
+    let (port, mut listeners) = listeners();
+    let (silent, listener) = (listeners.remove(1), listeners.remove(0));
+    let (config, script) = (config(1, port), SharedScript::default());
+    let core = |core| play_core(config.clone(), CoreIndex(core), script.clone());
+    let cores = (0..CORES).map(core).collect();
+    let control = spawn(Signals::Ignore).expect("a control thread");
+    control.serve(ControlOptions { config, listener, cores }).expect("begun");
+    (Cluster { port, script, nodes: vec![control] }, silent)
+}
+
+fn begin_probe(cluster: &Cluster) -> TcpStream {
+    let mut probe = TcpStream::connect(cluster.address(1)).expect("a connection");
+    probe.set_read_timeout(Some(DEADLINE)).expect("a timeout");
+    probe.write_all(b"GET /readyz HTTP/1.1\r\nhost: x\r\n\r\n").expect("sent");
+    probe
+}
+
+fn is_answered(mut probe: &TcpStream) -> bool {
+    probe.read(&mut [0]).is_ok_and(|count| count == 1)
+}
+
+#[test]
+fn connections_that_ask_nothing_end_no_probe_that_waits_for_a_silent_node() {
+    let (cluster, silent) = beside_a_silent_node();
+    let connect = |_| TcpStream::connect(cluster.address(1)).expect("a connection");
+    let probe = begin_probe(&cluster);
+    let _question = silent.accept().expect("node 2 is asked");
+    let _idle: Vec<_> = (0..HTTP_CONNECTIONS_MAX).map(connect).collect();
+    assert!(is_answered(&probe));
+}
+
+#[test]
+fn probes_that_come_together_share_their_question_to_another_node() {
+    let (cluster, silent) = beside_a_silent_node();
+    let probes: Vec<_> = (0..50).map(|_| begin_probe(&cluster)).collect();
+    assert!(probes.iter().all(is_answered));
+    silent.set_nonblocking(true).expect("not blocking");
+    let questions = silent.incoming().map_while(Result::ok).count();
+    assert!(questions < probes.len() / 2, "{questions}");
 }
 
 #[test]

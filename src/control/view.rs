@@ -69,6 +69,9 @@ pub struct ReplicaView {
     pub matched: u64,
     /// How many entries it lacks.
     pub lag: u64,
+    /// Whether its leader finds that it lacks the whole store, or many bytes. Said only if so.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub far_behind: bool,
     /// Whether it is what it should be; the leader knows only who said otherwise, or nothing.
     #[serde(default)]
     pub health: HealthView,

@@ -448,10 +448,12 @@ impl Replica {
 
     /// What it believes of the leader.
     pub fn view(&self) -> LeaderView {
-        let leader = self.raw.raft.leader_id;
+        let raft = &self.raw.raft;
+        // raft-rs forgets a leader when it campaigns, which one without a vote never does.
+        let is_gone = !raft.promotable() && raft.pass_election_timeout();
         LeaderView {
-            term: Term(self.raw.raft.term),
-            leader: (leader != 0).then(|| ReplicaId(leader).node()),
+            term: Term(raft.term),
+            leader: (raft.leader_id != 0 && !is_gone).then(|| ReplicaId(raft.leader_id).node()),
         }
     }
 

@@ -349,6 +349,29 @@ fn a_recovery_that_is_asked_for_amid_an_installation_follows_it() {
 }
 
 #[test]
+fn a_member_is_far_behind_until_the_store_that_it_was_sent_is_in_its_log() {
+    let far_behind = |stage: &Stage| -> Vec<u16> {
+        let members = stage.status(1).map(|status| status.replicas).unwrap_or_default();
+        members.iter().filter(|member| member.is_far_behind).map(|member| member.node.0).collect()
+    };
+    let (mut play, _) = installing(Loss::Memory);
+    assert_eq!(far_behind(&play.stage), [3]);
+    becomes_whole(&mut play);
+    assert!(far_behind(&play.stage).is_empty());
+}
+
+#[test]
+fn a_replica_without_a_vote_forgets_a_leader_that_is_gone_and_can_be_recovered_from() {
+    let (mut play, _) = installing(Loss::Everything);
+    lose_the_others(&mut play);
+    let status = play.stage.status(3).expect("it runs");
+    assert_eq!((status.role, status.leader.leader), (Role::Learner, None));
+    recover(&mut play);
+    wait_until(&mut play, |stage| stage.leads(3));
+    assert_eq!(play.stage.status(3).map(|status| status.keys), Some(status.keys));
+}
+
+#[test]
 fn nobody_hears_of_a_recovery_that_a_crash_would_undo() {
     let mut play = filled();
     lose_the_others(&mut play);

@@ -19,6 +19,9 @@ const OPENING_BYTES_MAX: usize = 16 + 8 * MEMBERS_MAX as usize;
 /// Bytes of entries that a checkpoint carries at most. They go into one frame of the log, whose
 /// length has 32 bits.
 const CARRIED_BYTES_MAX: usize = 2 << 30;
+/// Bytes of committed entries that a follower may lack without being far behind: several of the
+/// longest.
+const NEAR_BYTES_MAX: usize = 64 << 20;
 
 /// What a store is read for. Who has begun a snapshot that was given up since may come for more of
 /// it, and must not get pieces of the next.
@@ -208,12 +211,19 @@ impl Replica {
                 },
                 matched: Index(progress.matched),
                 lag: last.saturating_sub(progress.matched),
+                is_far_behind: id != self.me.0 && self.is_far_behind(Index(progress.matched)),
                 health: self.health_of(id),
                 is_heard: id == self.me.0 || self.is_heard(id),
             })
             .collect();
         members.sort_by_key(|member| member.node);
         members
+    }
+
+    /// Whether a follower that has the log up to `matched` needs a snapshot, or about as much.
+    fn is_far_behind(&self, matched: Index) -> bool {
+        let committed = Index(self.raw.raft.raft_log.committed);
+        matched < self.log.base() || self.log.bytes_between(matched, committed) > NEAR_BYTES_MAX
     }
 
     /// Whether a follower has said anything lately.
