@@ -12,9 +12,10 @@
 //!
 //! A follower has no say in time: whether a key has expired is decided by the applied stamp alone.
 //! The answer tells what time it is for the leader. A read that finds a key due by then, but not by
-//! the stamp, is tried again as entries are applied; the leader proposes one with such a stamp.
-//! So a replica shows a key absent only once an entry says so, and every later question is answered
-//! with an index that covers this entry: what one replica has shown absent, no other shows.
+//! the stamp, is tried again as entries are applied. The leader is asked for one with such a stamp,
+//! and again with each tick. So a replica shows a key absent only once an entry says so, and every
+//! later question is answered with an index that covers this entry: what one replica has shown
+//! absent, no other shows.
 //!
 //! Reads wait in the order in which they came, so those that were due stand first. A turn that has
 //! answered enough leaves the rest to the next, as a leader's does, but none of those.
@@ -142,7 +143,7 @@ impl FollowerReads {
     }
 
     /// Batches of reads that are due.
-    fn due_len(&self) -> usize {
+    pub fn due_len(&self) -> usize {
         self.pending.iter().take_while(|pending| matches!(pending.stage, Stage::Due(..))).count()
     }
 

@@ -140,6 +140,12 @@ pub struct Question {
     pub attempt: u64,
 }
 
+impl Question {
+    /// In place of one: a read has found its key due, and waits for an entry with a stamp. It is of
+    /// no member, so that earlier versions pass it over. They stamp whenever any key is due.
+    pub const FOR_STAMP: Question = Question { asker: ReplicaId(0), attempt: 0 };
+}
+
 /// A leader's answer to a [`Question`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Answer {

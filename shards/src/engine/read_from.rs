@@ -1,10 +1,10 @@
 //! Reads that another replica than the leader may answer, seen from the core that takes them.
 //!
 //! If this node has a replica of the shard, that one answers, on this core or on a sibling. It
-//! must follow a leader that can be reached from here; otherwise the read goes to the leader like
-//! any other. So does a read behind an unanswered write of its connection, and, when a write
-//! follows, every read of the connection that is not answered yet: only the leader knows the order
-//! of both.
+//! must follow a leader that can be reached from here, and keep up with it; otherwise the read goes
+//! to the leader like any other. So does a read behind an unanswered write of its connection, and,
+//! when a write follows, every read of the connection that is not answered yet: only the leader
+//! knows the order of both.
 //!
 //! What it does not promise: an order of two reads under way together, of which the replica has
 //! to leave one to the leader, or both.
@@ -65,8 +65,11 @@ impl Core {
         match read_from {
             ReadFrom::Leader => None,
             ReadFrom::Replica => {
-                let leader = self.replica_mut(shard)?.follows()?;
-                if !self.outbox.reaches(self.outbox.home(shard, leader)) {
+                let replica = self.replica_mut(shard)?;
+                // Behind any write a read would wait here for ticks, and go to the leader then.
+                let (leader, is_late) = (replica.follows()?, replica.is_late());
+                let is_held_up = is_late || self.journal.is_stalled();
+                if is_held_up || !self.outbox.reaches(self.outbox.home(shard, leader)) {
                     return None;
                 }
                 self.mark_dirty(shard);

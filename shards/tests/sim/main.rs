@@ -22,6 +22,7 @@ mod damage;
 mod defects;
 mod disk;
 mod faults;
+mod follower_reads;
 mod forwarding;
 mod installation;
 mod laggards;

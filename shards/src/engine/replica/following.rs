@@ -101,16 +101,16 @@ impl Replica {
                 self.leave_to_leader(&batch, courier);
             }
         } else if let Some(attempt) = self.follower_reads.ask() {
-            self.send_question(attempt, courier);
+            self.send_question(Question { asker: self.me, attempt }, courier);
         }
     }
 
-    fn send_question(&mut self, attempt: u64, courier: &mut Courier<'_>) {
+    fn send_question(&mut self, question: Question, courier: &mut Courier<'_>) {
         let Some(leader) = self.follows() else { return };
         let to = courier.outbox.home(self.shard, leader);
         if let Some(frame) = courier.outbox.frame(to, Lane::Turn) {
             courier.counts.questions += 1;
-            frame.question(self.shard, Question { asker: self.me, attempt });
+            frame.question(self.shard, question);
         }
     }
 
@@ -130,10 +130,13 @@ impl Replica {
             self.fail_batch(&batch, Status::ReadTimeout, courier);
         }
         if let Some(attempt) = self.follower_reads.tick() {
-            self.send_question(attempt, courier);
+            self.send_question(Question { asker: self.me, attempt }, courier);
         }
         for batch in self.follower_reads.take_aged(self.applied.0) {
             self.leave_to_leader(&batch, courier);
+        }
+        if self.follower_reads.due_len() > 0 {
+            self.send_question(Question::FOR_STAMP, courier);
         }
     }
 
@@ -198,6 +201,7 @@ impl Replica {
     fn run_as_follower(&mut self, reads: &Runnable, courier: &mut Courier<'_>) -> usize {
         let (shard, view) = (self.shard, self.view());
         let (mut ahead, mut counted) = (reads.batch.ahead(), self.store.handled_bytes());
+        let mut has_asked_for_stamp = reads.was_due();
         for (number, parcel) in reads.batch.iter().enumerate() {
             let lookup = ahead.next_read(&self.store);
             let Ok((command, _)) = Command::decode(parcel.command) else {
@@ -213,7 +217,12 @@ impl Replica {
                     courier.counts.follower += 1;
                     courier.deliver(shard, view, parcel.origin, &outcome, &command.operation);
                 }
-                ReadOutcome::Due => self.follower_reads.push_due(&parcel, reads),
+                ReadOutcome::Due => {
+                    self.follower_reads.push_due(&parcel, reads);
+                    if !std::mem::replace(&mut has_asked_for_stamp, true) {
+                        self.send_question(Question::FOR_STAMP, courier);
+                    }
+                }
             }
             let may_end = is_encoded_question(parcel.command) && !reads.was_due();
             if may_end && self.has_read_enough(&mut counted, courier) {
@@ -226,6 +235,10 @@ impl Replica {
     /// Takes a follower's question. Of each follower only the latest counts that no round was sent
     /// for: its answer serves the earlier ones as well.
     pub fn take_question(&mut self, from: Address, question: Question) {
+        if question == Question::FOR_STAMP {
+            self.stamp_wanted |= self.leads();
+            return;
+        }
         let is_same = |asked: &Asked| !asked.in_round && asked.question.asker == question.asker;
         self.questions.retain(|asked| !is_same(asked));
         if question.asker.node() == from.node {
@@ -268,8 +281,6 @@ impl Replica {
         let term = self.raw.raft.raft_log.term(index.0).ok().filter(|_| is_member).map(Term);
         let running = self.clock.running(now);
         let point = term.map(|term| ReadPoint { index, term, running });
-        // Whoever reads there waits for an entry that says so.
-        self.stamp_wanted |= self.store.next_due().is_some_and(|due| due <= running);
         send_answer(self.shard, asked, point, courier);
     }
 
