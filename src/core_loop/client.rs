@@ -461,6 +461,9 @@ impl Client {
         if self.active_second != 0 && now_second.saturating_sub(self.active_second) > IDLE_SECONDS {
             self.session.trim();
             self.active_second = 0;
+        } else if self.active_second != 0 && now_second.is_multiple_of(IDLE_SECONDS) {
+            // A connection of a pool is never idle, and has had the longest reply at some time.
+            self.session.shrink();
         }
         let waits_for_client =
             !self.is_blocked && self.session.wants_input() && self.standing != Standing::Queued;

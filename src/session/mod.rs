@@ -387,6 +387,11 @@ impl Session {
         self.connection.replies.outstanding()
     }
 
+    /// Gives back what long replies have left; called now and then for sessions that are in use.
+    pub fn shrink(&mut self) {
+        self.connection.replies.shrink();
+    }
+
     /// Gives memory back; called now and then for sessions that have been idle for a while.
     pub fn trim(&mut self) {
         self.connection.replies.trim();

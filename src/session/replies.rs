@@ -952,6 +952,12 @@ impl ReplyQueue {
             + self.long_reads.capacity_bytes()
     }
 
+    /// Gives memory back that only long replies have needed.
+    pub fn shrink(&mut self) {
+        self.stash.shrink();
+        self.held.shrink();
+    }
+
     /// Gives memory back that an idle connection does not need.
     pub fn trim(&mut self) {
         if self.slots.is_empty() {

@@ -39,6 +39,8 @@ const RETRY_TICKS: u32 = 3;
 const BATCH_READS_MAX: usize = 256;
 /// Batches whose memory is kept.
 const SPARES_MAX: usize = 8;
+/// One whose commands have had more bytes is not kept: each of hundreds of replicas has its own.
+const SPARE_BYTES_MAX: usize = 64 << 10;
 
 /// Encoded read commands with their origins.
 #[derive(Debug, Default)]
@@ -399,7 +401,7 @@ impl Reads {
 
     /// Keeps a batch's memory for the next.
     pub fn recycle(&mut self, mut batch: ReadBatch) {
-        if self.spares.len() < SPARES_MAX {
+        if self.spares.len() < SPARES_MAX && batch.bytes.capacity() <= SPARE_BYTES_MAX {
             batch.clear();
             self.spares.push(batch);
         }

@@ -18,6 +18,8 @@ const MOVED_ENTRIES_MIN: usize = 256;
 const MOVED_ENTRIES_MAX: usize = 32 << 10;
 /// How many entries, or bytes of blocks, are moved for each that the store has fewer than before.
 pub(super) const MOVED_PER_LOST: usize = 3;
+/// Room for an answer that stays until the next log entry, which may never come.
+const ANSWER_BYTES_KEPT: usize = 64 << 10;
 
 /// What a store remembers of its last round.
 #[derive(Debug, Default)]
@@ -27,17 +29,21 @@ pub(super) struct Compaction {
 }
 
 impl Store {
-    /// Moves some entries, unless the log has seen to that since the last tick.
+    /// Moves some entries, unless the log has seen to that since the last tick, and gives back the
+    /// room of a long answer.
     pub fn compact_at_tick(&mut self) {
+        if self.parting.capacity() > ANSWER_BYTES_KEPT {
+            self.parting = Vec::new();
+        }
         if !self.compaction.is_since_tick {
             self.compact();
         }
         self.compaction.is_since_tick = false;
     }
 
-    /// Whether there may be anything to move.
+    /// Whether there may be anything to do at a tick.
     pub fn may_be_sparse(&self) -> bool {
-        self.entries.may_be_sparse()
+        self.entries.may_be_sparse() || self.parting.capacity() > ANSWER_BYTES_KEPT
     }
 
     /// A round: moves some entries out of sparse pages, and some blocks out of sparse chunks.

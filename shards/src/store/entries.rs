@@ -194,8 +194,9 @@ fn are_equal(one: &[u8], other: &[u8]) -> bool {
 pub(super) struct Entries {
     arena: Arena,
     blocks: Blocks,
-    /// Collections in segments, by their names.
-    collections: HashMap<Version, Segmented, ahash::RandomState>,
+    /// Collections in segments, by their names. Each has hundreds of bytes, which free places of
+    /// the map would have as well.
+    collections: HashMap<Version, Box<Segmented>, ahash::RandomState>,
     /// The epoch of most versions, which their items need not keep: that of the first entry.
     epoch: Option<u64>,
 }

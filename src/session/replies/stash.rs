@@ -66,6 +66,13 @@ impl Stash {
         span.start = start;
     }
 
+    /// Gives its memory back if it is empty, and that is much.
+    pub fn shrink(&mut self) {
+        if self.bytes.is_empty() && self.bytes.capacity() > STASH_COMPACT_BYTES {
+            self.forget();
+        }
+    }
+
     pub fn forget(&mut self) {
         *self = Stash::default();
     }

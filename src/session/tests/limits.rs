@@ -163,6 +163,18 @@ fn an_idle_session_holds_no_buffers() {
 }
 
 #[test]
+fn a_session_in_use_gives_back_what_a_long_reply_has_left() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    let keys: Vec<_> = (0..200).map(|key| key.to_string()).collect();
+    keys.iter().for_each(|key| drop(rig.command(&format!("SET {key} {}", "v".repeat(4_000)))));
+    rig.command(&format!("MGET {}", keys.join(" ")));
+    let before = rig.session.connection.replies.capacity_bytes();
+    rig.session.shrink();
+    let after = rig.session.connection.replies.capacity_bytes();
+    assert!(after < before / 4, "{after} of {before} bytes");
+}
+
+#[test]
 fn a_request_beyond_the_limit_of_a_value_is_refused_and_the_next_is_served() {
     let mut rig = Rig::new(PortKind::AnyCore);
     rig.facts.value_bytes_max = 100_000;

@@ -19,12 +19,14 @@ use crate::store::arena::Address;
 const MARK: [u8; 4] = u32::MAX.to_le_bytes();
 /// Bytes of a reference: mark, name, sum, and the numbers of segments.
 pub(in crate::store) const REFERENCE_BYTES: usize = 28;
+/// The map of collections shrinks when no more than one in so many of its places is taken.
+const SPARSE_SHARE: usize = 8;
 
 /// Collections that are not needed any more.
-pub(in crate::store) type Collections = IntoValues<Version, Segmented>;
+pub(in crate::store) type Collections = IntoValues<Version, Box<Segmented>>;
 
 /// A place for collections, without any.
-pub(super) fn no_collections() -> HashMap<Version, Segmented, RandomState> {
+pub(super) fn no_collections() -> HashMap<Version, Box<Segmented>, RandomState> {
     // Names are nobody's choice, so any seeds do.
     HashMap::with_hasher(RandomState::with_seeds(5, 6, 7, 8))
 }
@@ -103,24 +105,28 @@ impl Entries {
     /// The collection that a reference names; `None` if the reference is damaged.
     #[inline]
     pub fn collection(&self, reference: Reference) -> Option<&Segmented> {
-        self.collections.get(&reference.name)
+        self.collections.get(&reference.name).map(Box::as_ref)
     }
 
     /// The same, to be changed.
     #[inline]
     pub fn collection_mut(&mut self, reference: Reference) -> Option<&mut Segmented> {
-        self.collections.get_mut(&reference.name)
+        self.collections.get_mut(&reference.name).map(Box::as_mut)
     }
 
     /// Adds a collection, to which there will be a reference. Returns the one that had its name,
     /// which only happens where something is damaged.
     pub fn add_collection(&mut self, name: Version, collection: Segmented) -> Option<Segmented> {
-        self.collections.insert(name, collection)
+        self.collections.insert(name, Box::new(collection)).map(|former| *former)
     }
 
     /// Takes a collection out to which there is no reference any more.
     pub fn take_collection(&mut self, reference: Reference) -> Option<Segmented> {
-        self.collections.remove(&reference.name)
+        let taken = self.collections.remove(&reference.name)?;
+        if self.collections.capacity() > SPARSE_SHARE * self.collections.len().max(16) {
+            self.collections.shrink_to(2 * self.collections.len());
+        }
+        Some(*taken)
     }
 
     /// Takes all out, of entries that are not needed any more.
@@ -137,7 +143,7 @@ impl Entries {
     /// What all collections in segments count for, and how many there are. Each is checked, for
     /// tests.
     pub fn check_collections(&self) -> (u64, usize) {
-        self.collections.values().for_each(Segmented::check);
-        (self.collections.values().map(Segmented::accounted_bytes).sum(), self.collections.len())
+        self.collections.values().for_each(|collection| collection.check());
+        (self.collections.values().map(|one| one.accounted_bytes()).sum(), self.collections.len())
     }
 }

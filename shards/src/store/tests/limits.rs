@@ -258,6 +258,17 @@ fn a_store_that_nobody_writes_to_gives_back_what_deleted_entries_have_left() {
 }
 
 #[test]
+fn the_room_of_a_long_answer_is_given_back_without_another_entry() {
+    let settings = StoreSettings { value_bytes_max: 1 << 20, ..settings(2 << 20) };
+    let mut bench = Bench { store: Store::new(settings), version: 0 };
+    bench.apply_unchecked("long", set(&vec![1; 1 << 20]));
+    bench.apply_unchecked("long", Operation::Delete { version: Version(0), return_old: true });
+    assert!(bench.store.may_be_sparse(), "no tick may pass it by");
+    bench.store.compact_at_tick();
+    assert_eq!(bench.store.parting.capacity(), 0);
+}
+
+#[test]
 fn a_lowered_limit_is_reached_in_steps_and_nothing_grows_meanwhile() {
     let count = 2 * EVICTED_PER_ENTRY_MAX as u64 + 100;
     let entry = cost(8, 1);
