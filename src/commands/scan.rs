@@ -37,10 +37,16 @@ pub(super) const PATTERN_BYTES_MAX: usize = 1 << 10;
 /// Bytes of keys that KEYS answers with, at most.
 const KEYS_BYTES_MAX: usize = 32 << 20;
 
+/// An empty one is the beginning: Predis sends that for PHP's null.
+pub(super) fn parse_cursor(text: &[u8]) -> Option<u64> {
+    if text.is_empty() { Some(0) } else { std::str::from_utf8(text).ok()?.parse().ok() }
+}
+
 /// SCAN cursor \[MATCH pattern\] \[COUNT count\] \[TYPE type\]
 pub(super) fn scan(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>) {
-    let cursor = std::str::from_utf8(arguments.at(1)).ok().and_then(|text| text.parse().ok());
-    let Some(cursor) = cursor else { return execution.error("ERR invalid cursor") };
+    let Some(cursor) = parse_cursor(arguments.at(1)) else {
+        return execution.error("ERR invalid cursor");
+    };
     let (mut pattern, mut count, mut type_name) = (&b"*"[..], 10, None);
     let mut position = 2;
     while position < arguments.len() {

@@ -116,8 +116,9 @@ impl Execution<'_, '_> {
     /// Answers with some fields or members: `key cursor [MATCH pattern] [COUNT count]`. Of a small
     /// collection these are all at once, and the cursor is that of the end.
     fn scan_collection(&mut self, arguments: Arguments<'_>, kind: Kind) {
-        let cursor = std::str::from_utf8(arguments.at(2)).ok().map(str::parse::<u64>);
-        let Some(Ok(cursor)) = cursor else { return self.error("ERR invalid cursor") };
+        let Some(cursor) = super::scan::parse_cursor(arguments.at(2)) else {
+            return self.error("ERR invalid cursor");
+        };
         let (mut pattern, mut wanted) = (&b"*"[..], SCANNED_AT_FIRST);
         let mut position = 3;
         while position < arguments.len() {

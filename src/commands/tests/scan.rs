@@ -142,3 +142,11 @@ fn what_is_no_scan_is_refused_and_what_fails_says_so() {
     dialogue(&mut rig, &[("SCAN 0", failed), ("KEYS *", failed)]);
     assert_eq!(rig.session.outstanding(), 0);
 }
+
+#[test]
+fn an_empty_cursor_is_the_beginning() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.command("SADD s a");
+    assert_eq!(rig.request(&[b"SCAN", b""]), rig.command("SCAN 0"));
+    assert_eq!(rig.request(&[b"SSCAN", b"s", b""]), rig.command("SSCAN s 0"));
+}
