@@ -654,7 +654,7 @@ fn probes_that_come_together_share_their_question_to_another_node() {
     assert!(probes.iter().all(is_answered));
     silent.set_nonblocking(true).expect("not blocking");
     let questions = silent.incoming().map_while(Result::ok).count();
-    assert!(questions < probes.len() / 2, "{questions}");
+    assert!(questions < probes.len() / 5, "{questions}");
 }
 
 #[test]

@@ -196,7 +196,6 @@ fn a_script_is_ended_within_a_loop_of_the_library() {
     for work in [
         "s:gsub('.', string.gmatch(('a'):rep(1e3), '.-x'))",
         "s:gsub('.', setmetatable({s:sub(4e6), type}, {__index = pcall, __call = cjson.encode}))",
-        "local t = {} for i = 1, 98 do t = setmetatable({}, {__index = t}) end s:gsub('.', t)",
         "local list = {} for i = 1, 500 do list[i] = s end table.sort(list)",
     ] {
         let (done, outcome) = std::sync::mpsc::channel();
@@ -265,6 +264,12 @@ fn a_sort_that_may_take_long_compares_in_lua_so_that_it_can_be_ended() {
         assert!(error.contains("attempt to compare"), "{error}");
         assert_eq!(error.contains("prelude:"), is_in_lua, "{list}: {error}");
     }
+}
+
+#[test]
+fn replacements_from_a_table_are_looked_up_in_lua_so_that_they_can_be_ended() {
+    let text = "('a'):gsub('.', setmetatable({}, {__index = function() error('here', 2) end}))";
+    assert!(run(&mut unhurried(), text).is_err_and(|error| error.contains("prelude:")));
 }
 
 #[test]
