@@ -70,9 +70,12 @@ pub struct Face {
     pub started_unix_s: u64,
     /// What other nodes [prove](super::proof) the password with, in this life.
     pub challenge: u64,
-    /// What the nodes have last answered for probes, and when.
-    pub probed: Arc<Mutex<Option<(Instant, Arc<ShardsView>)>>>,
+    /// What the nodes have last answered for probes.
+    pub probed: Arc<Mutex<Option<Answered>>>,
 }
+
+/// When the nodes have answered, and what.
+type Answered = (Instant, Arc<ShardsView>);
 
 /// The routes.
 pub fn router(face: Arc<Face>) -> Router {
