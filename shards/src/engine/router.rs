@@ -14,7 +14,8 @@
 //!   until all batches have ended, or each would be refused for the one before;
 //! - a long request takes the lane for bulk once what was sent before it has arrived, and what
 //!   follows it does the same until it has arrived itself. Answers would show that only after a
-//!   commit, so the last batch is named once more, without requests, and gets a [`RECEIPT`];
+//!   commit, so the last batch is named once more, without requests, and gets a [`RECEIPT`]. Where
+//!   there is no such gap for long, short requests wait for one;
 //! - a read whose answer was lost is not tried again when a later write of its connection may have
 //!   run meanwhile, or a later request is answered: a short answer can overtake a long one.
 
@@ -95,7 +96,7 @@ struct Batch {
 
 impl Batch {
     /// The items with their commands, in order.
-    fn iter(&self) -> impl DoubleEndedIterator<Item = (&Sent, &[u8])> {
+    fn iter(&self) -> impl Iterator<Item = (&Sent, &[u8])> {
         (0..self.items.len()).map(|ordinal| {
             let start = if ordinal == 0 { 0 } else { self.items[ordinal - 1].end };
             let item = &self.items[ordinal];
@@ -133,12 +134,24 @@ impl Batch {
 const REPLACED_TICKS_MAX: u32 = 5;
 /// For how long a leader has to say that it leads before an earlier term of its is believed.
 const INSISTENCE: Nanos = Nanos(900_000_000);
+/// Batches of short requests that follow a long one on its lane, at most. Under steady load there
+/// is always one under way, and they would stay behind snapshots and long values for good.
+const FOLLOWING_BATCHES_MAX: u32 = 64;
 /// In place of an ordinal: the answer says nothing but that its batch has arrived.
 pub const RECEIPT: u32 = u32::MAX;
 /// Batches whose memory is kept for the next ones.
 const SPARES_MAX: usize = 64;
 /// A batch that has grown beyond this many bytes is not kept.
 const SPARE_BYTES_MAX: usize = 256 << 10;
+
+/// Where a request goes, and how.
+#[derive(Clone, Copy, Debug)]
+struct Way {
+    to: Address,
+    lane: Lane,
+    /// Whether it takes the lane for bulk for its own sake.
+    is_long: bool,
+}
 
 /// A leader that says it is none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -160,8 +173,11 @@ struct Route {
     earlier: Option<(LeaderView, Nanos)>,
     /// Batches before this one were sent before the terms began anew.
     first_batch_of_terms: u64,
-    /// In ascending order of their numbers.
+    /// In ascending order of their numbers, unless it `is_unsorted`.
     parked: VecDeque<Parked>,
+    /// Whether some have come back behind newer ones. To put each in its place would move all
+    /// others for it, so they are sorted once, before the first leaves.
+    is_unsorted: bool,
     /// Batches under way in ascending order, and to whom.
     under_way: BTreeSet<u64>,
     target: Option<Address>,
@@ -173,6 +189,8 @@ struct Route {
     filling: Option<u64>,
     /// The last batch, and its lane, until an answer shows that it has arrived.
     last_sent: Option<(Lane, u64)>,
+    /// Batches that were begun on the lane for bulk since the last long request.
+    following_batches: u32,
     /// The last batch for which a receipt was wanted.
     receipt_of: Option<u64>,
     early: EarlyAnswers,
@@ -371,8 +389,8 @@ impl Router {
         let number = self.next_number;
         self.next_number += 1;
         match self.destination(shard, parcel.command, outbox) {
-            Some(to) if self.routes[usize::from(shard.0)].parked.is_empty() => {
-                self.send(shard, to, number, token, parcel);
+            Some(way) if self.routes[usize::from(shard.0)].parked.is_empty() => {
+                self.send(shard, way, number, token, parcel);
             }
             _ => {
                 let parked = Parked { number, ..Parked::new(token, parcel) };
@@ -387,9 +405,9 @@ impl Router {
     /// Asks whether the last batch has arrived, if the first parked request has to know.
     fn want_receipt(&mut self, shard: ShardId, outbox: &Outbox) {
         let route = &mut self.routes[usize::from(shard.0)];
-        if let (Some((Lane::Turn, id)), Some(to)) = (route.last_sent, route.target)
+        if let (Some((lane, id)), Some(to)) = (route.last_sent, route.target)
             && let Some(first) = route.parked.front()
-            && outbox.lane(to, first.command.len()) == Lane::Bulk
+            && outbox.lane(to, first.command.len()) != lane
             && route.receipt_of.replace(id) != Some(id)
         {
             self.receipts.push(id);
@@ -412,12 +430,7 @@ impl Router {
 
     /// Where a request of `shard` may be sent now, and how: to a reachable leader elsewhere, unless
     /// others are still under way to somebody else, or on a lane where it would overtake them.
-    fn destination(
-        &self,
-        shard: ShardId,
-        command: &[u8],
-        outbox: &Outbox,
-    ) -> Option<(Address, Lane)> {
+    fn destination(&self, shard: ShardId, command: &[u8], outbox: &Outbox) -> Option<Way> {
         let route = &self.routes[usize::from(shard.0)];
         let to = outbox.home(shard, route.view.leader?);
         let wanted = outbox.lane(to, command.len());
@@ -426,20 +439,23 @@ impl Router {
             // Nobody waits for that batch any more, and it may still arrive.
             Some((lane, _)) if route.under_way.is_empty() => lane,
             Some((Lane::Turn, _)) if wanted == Lane::Bulk => return None,
+            // There is no receipt for a batch that was taken back.
+            Some((Lane::Bulk, last))
+                if wanted == Lane::Turn
+                    && route.following_batches >= FOLLOWING_BATCHES_MAX
+                    && route.under_way.contains(&last) =>
+            {
+                return None;
+            }
             Some((lane, _)) => lane,
         };
         let is_free = route.under_way.is_empty() || route.target == Some(to) && !route.is_refused;
-        (to != self.own && outbox.reaches(to) && is_free).then_some((to, lane))
+        let way = Way { to, lane, is_long: wanted == Lane::Bulk };
+        (to != self.own && outbox.reaches(to) && is_free).then_some(way)
     }
 
-    fn send(
-        &mut self,
-        shard: ShardId,
-        (to, lane): (Address, Lane),
-        number: u64,
-        token: Token,
-        parcel: &Parcel<'_>,
-    ) {
+    fn send(&mut self, shard: ShardId, way: Way, number: u64, token: Token, parcel: &Parcel<'_>) {
+        let Way { to, lane, is_long } = way;
         let route = &mut self.routes[usize::from(shard.0)];
         let id = match route.filling {
             Some(id) => id,
@@ -450,6 +466,8 @@ impl Router {
                 route.under_way.insert(id);
                 route.target = Some(to);
                 route.last_sent = Some((lane, id));
+                let following = &mut route.following_batches;
+                *following = following.saturating_add(u32::from(lane == Lane::Bulk));
                 self.filled.push(id);
                 let (bytes, items) = match self.spares.pop() {
                     Some(spare) => (spare.bytes, spare.items),
@@ -461,6 +479,9 @@ impl Router {
                 id
             }
         };
+        if is_long {
+            route.following_batches = 0;
+        }
         if let Some(batch) = self.batches.get_mut(&id) {
             batch.unanswered += 1;
             batch.deadline = batch.deadline.min(parcel.deadline);
@@ -496,6 +517,11 @@ impl Router {
         outbox: &Outbox,
         run_here: &mut impl FnMut(ShardId, &Parcel<'_>) -> bool,
     ) {
+        let route = &mut self.routes[usize::from(shard.0)];
+        // Behind a refusal more comes back, and nothing leaves.
+        if !route.is_refused && std::mem::take(&mut route.is_unsorted) {
+            route.parked.make_contiguous().sort_by_key(|parked| parked.number);
+        }
         loop {
             let route = &self.routes[usize::from(shard.0)];
             let Some(front) = route.parked.front() else { return };
@@ -510,11 +536,11 @@ impl Router {
                 }
                 continue;
             }
-            let Some(to) = self.destination(shard, &front.command, outbox) else {
+            let Some(way) = self.destination(shard, &front.command, outbox) else {
                 return self.want_receipt(shard, outbox);
             };
             if let Some(parked) = self.routes[usize::from(shard.0)].parked.pop_front() {
-                self.send(shard, to, parked.number, parked.token, &parked.parcel());
+                self.send(shard, way, parked.number, parked.token, &parked.parcel());
             }
         }
     }
@@ -549,7 +575,7 @@ impl Router {
         }
         for id in self.receipts.drain(..) {
             if let Some(batch) = self.batches.get(&id)
-                && let Some(frame) = outbox.frame(batch.to, Lane::Turn)
+                && let Some(frame) = outbox.frame(batch.to, batch.lane)
             {
                 let header = RequestsHeader { shard: batch.shard, batch: id, oldest: id };
                 frame.requests(header, std::iter::empty());
@@ -600,22 +626,15 @@ impl Router {
         if route.filling == Some(id) {
             route.filling = None;
         }
-        for (sent, command) in batch.iter().rev() {
+        for (sent, command) in batch.iter() {
             if sent.answered {
                 self.room.release(batch.shard, command.len());
             } else {
-                let place = route.parked.partition_point(|other| other.number < sent.number);
-                route.parked.insert(
-                    place,
-                    Parked {
-                        number: sent.number,
-                        token: sent.token,
-                        is_read: sent.is_read,
-                        ordered: sent.ordered,
-                        deadline: sent.deadline,
-                        command: command.into(),
-                    },
-                );
+                let Sent { number, token, is_read, ordered, deadline, .. } = *sent;
+                let command = command.into();
+                route.is_unsorted |= route.parked.back().is_some_and(|last| last.number > number);
+                let parked = Parked { number, token, is_read, ordered, deadline, command };
+                route.parked.push_back(parked);
             }
         }
         if !route.parked.is_empty() {

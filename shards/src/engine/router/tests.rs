@@ -65,6 +65,8 @@ fn a_lost_read_is_not_tried_again_behind_a_later_request_that_was_answered() {
         router.link_down(at(1), &mut verdicts);
         let verdicts: Vec<_> = verdicts.iter().map(|(token, _)| token.connection).collect();
         assert_eq!(verdicts, [1], "what followed it has run");
+        outbox.link_down(at(1));
+        router.stir(&outbox, |_, _| false);
         let parked = router.routes[0].parked.iter().map(|parked| parked.token.connection);
         assert!(parked.eq((2..=3).take(2 - usize::from(is_alone))), "others go around again");
     }
@@ -179,4 +181,38 @@ fn no_request_overtakes_another_on_the_other_lane() {
     assert_eq!(turn(&mut router, short), [Lane::Bulk], "behind the long one");
     assert!(router.answer(2, at(1), 0, Status::Ok).is_some());
     assert_eq!(turn(&mut router, short), [Lane::Turn], "all has arrived");
+
+    // Each batch is answered only when the next has left.
+    assert!(router.answer(3, at(1), 0, Status::Ok).is_some());
+    assert_eq!(turn(&mut router, long), [Lane::Bulk]);
+    let last = 4 + u64::from(FOLLOWING_BATCHES_MAX);
+    for before in 4..last {
+        assert_eq!(turn(&mut router, short), [Lane::Bulk]);
+        assert!(router.answer(before, at(1), 0, Status::Ok).is_some());
+    }
+    assert_eq!(turn(&mut router, short), [Lane::Bulk], "has the last one arrived?");
+    assert_eq!(router.routes[0].parked.len(), 1);
+    assert_eq!(router.answer(last, at(1), RECEIPT, Status::Ok), None);
+    assert_eq!(turn(&mut router, None), [Lane::Turn]);
+}
+
+#[test]
+fn what_comes_back_in_any_order_goes_around_in_its_own_and_before_newer_requests() {
+    let mut outbox = outbox();
+    let mut router = Router::new(at(2), 1, 1 << 20, 0);
+    router.observe(SHARD, view(4, Some(1)));
+    for batch in 0..3 {
+        (0..2).for_each(|ordinal| ask(&mut router, &outbox, 2 * batch + ordinal, true, false));
+        router.seal(&mut outbox);
+    }
+    router.observe(SHARD, view(5, Some(3)));
+    for (batch, newer) in [(1, 6), (0, 7), (2, 8)] {
+        ask(&mut router, &outbox, newer, true, false);
+        for ordinal in 0..2 {
+            assert_eq!(router.answer(batch, at(1), ordinal, Status::NotLeader), None);
+        }
+        router.stir(&outbox, |_, _| false);
+    }
+    let sent = router.batches.values().flat_map(|batch| &batch.items);
+    assert!(sent.map(|sent| sent.token.connection).eq(0..9));
 }
