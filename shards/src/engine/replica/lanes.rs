@@ -17,6 +17,11 @@
 //! sent as fits into a *window*. The rest is dropped, and raft-rs begins anew from what the
 //! follower has acknowledged as soon as there is room.
 //!
+//! Under steady load something is always under way, and short entries would follow a long one for
+//! good. So when many have, the next waits for a gap, and what gathers meanwhile may be longer
+//! than a short message is. Where rounds of reads follow each other without a pause there may be
+//! none: raft-rs lets a message go for each answer to one.
+//!
 //! In place of what is not sent, a message without entries follows the last one that was. The
 //! follower's answer tells how far it has come, should one have been lost.
 //!
@@ -41,6 +46,9 @@ const WINDOW_LONG_MESSAGES: usize = 64;
 /// Messages on their way to a follower to whom long ones are. They fill the window if they consist
 /// of short entries, which raft-rs copies each time it begins anew.
 const INFLIGHT_LONG_MESSAGES_MAX: usize = 8;
+/// Short messages behind a long one, after which a gap is waited for. A heartbeat may let the next
+/// one go before there is one: then that is tried again after twice as many.
+const FOLLOWING_MESSAGES_MIN: u32 = 64;
 /// Ticks after which a message without an answer is taken for lost, whatever may have happened (20
 /// s). On a slow link it may as well wait for those of other shards.
 const LOST_TICKS: u32 = 400;
@@ -80,9 +88,19 @@ struct Span {
     is_cut: bool,
     /// Since something was sent or acknowledged.
     ticks: u32,
+    /// Short messages with entries since the last long one.
+    following: u32,
 }
 
 impl Span {
+    /// How many messages may be on their way.
+    fn inflight_messages_max(&self) -> usize {
+        match self.following >= FOLLOWING_MESSAGES_MIN && self.following.is_power_of_two() {
+            true => 1,
+            false => INFLIGHT_LONG_MESSAGES_MAX,
+        }
+    }
+
     /// Takes out of an append what is on its way already, and what there is no room for.
     fn admit(
         &mut self,
@@ -101,7 +119,7 @@ impl Span {
         }
         let bytes_max = long_bytes_min.saturating_mul(WINDOW_LONG_MESSAGES);
         let mut under_way: usize = self.pieces.iter().map(|(_, bytes)| bytes).sum();
-        let (mut piece, mut count) = (0, 0);
+        let (mut piece, mut count, before) = (0, 0, under_way);
         for entry in &append.entries {
             let length = bytes(entry);
             if under_way > 0 && under_way + length > bytes_max {
@@ -120,6 +138,8 @@ impl Span {
         if last.index > self.last {
             (self.last, self.last_term) = (last.index, last.term);
         }
+        let is_long = under_way - before >= long_bytes_min;
+        self.following = if is_long { 0 } else { self.following.wrapping_add(1) };
         self.ticks = 0;
     }
 }
@@ -132,10 +152,8 @@ impl LongMessages {
 
     /// How many messages may be on their way to `follower`.
     fn inflight_messages_max(&self, follower: u64) -> usize {
-        match self.spans.iter().any(|span| span.to == follower) {
-            true => INFLIGHT_LONG_MESSAGES_MAX,
-            false => INFLIGHT_MESSAGES_MAX,
-        }
+        let span = self.spans.iter().find(|span| span.to == follower);
+        span.map_or(INFLIGHT_MESSAGES_MAX, Span::inflight_messages_max)
     }
 
     /// Notes that time passes.
@@ -184,13 +202,19 @@ impl LongMessages {
     ) -> Lane {
         let (to, term) = (append.to, append.term);
         let is_over = |span: &Span| span.term != term || span.last <= matched && !span.is_cut;
+        // What has waited for a gap would have been as many short messages as were let go before.
+        let has_waited = self.inflight_messages_max(to) == 1;
+        let messages = if has_waited { INFLIGHT_LONG_MESSAGES_MAX } else { 1 };
+        let lengths = || append.entries.iter().map(&bytes);
+        let is_short = || {
+            lengths().sum::<usize>() / messages < long_bytes_min
+                && lengths().all(|length| length < long_bytes_min)
+        };
         self.end_spans(|span| span.to == to && is_over(span));
         let place = self.spans.iter().position(|span| span.to == to);
         let place = match place {
             Some(place) => place,
-            None if append.entries.iter().map(&bytes).sum::<usize>() < long_bytes_min => {
-                return Lane::Turn;
-            }
+            None if is_short() => return Lane::Turn,
             None => {
                 self.changed.push(to);
                 let (first, last) = (append.index + 1, append.index);
@@ -203,11 +227,15 @@ impl LongMessages {
                     pieces: VecDeque::new(),
                     is_cut: false,
                     ticks: 0,
+                    following: 0,
                 });
                 self.spans.len() - 1
             }
         };
-        self.spans[place].admit(append, long_bytes_min, bytes);
+        let span = &mut self.spans[place];
+        let messages_max = span.inflight_messages_max();
+        span.admit(append, long_bytes_min, bytes);
+        self.changed.extend((span.inflight_messages_max() != messages_max).then_some(to));
         Lane::Bulk
     }
 }
@@ -292,6 +320,7 @@ impl Replica {
     pub fn take_append_response(&mut self, response: &Message) {
         if response.reject {
             self.long_messages.forget(response.from);
+            self.tell_limits();
         } else if self.long_messages.acknowledge(response.from, response.index) {
             // What it has prepared earlier in this turn lies behind the gap. The follower would
             // refuse that, and be sent all that is under way once more.
@@ -342,6 +371,21 @@ mod tests {
         assert_eq!(send(messages, other, 9, 6), (Lane::Turn, 6, vec![7, 8]));
         let all_has_arrived = send(messages, append(1, 9, 9), 9, 8);
         assert_eq!(all_has_arrived, (Lane::Turn, 8, vec![9]));
+    }
+
+    #[test]
+    fn short_messages_that_leave_no_gap_are_made_to_wait_for_one() {
+        let messages = &mut LongMessages::default();
+        send(messages, append(1, 1, 1), LONG, 0);
+        let mut limits = Vec::new();
+        for index in 2..=129 {
+            messages.changed.clear();
+            assert_eq!(send(messages, append(1, index, index), 9, index - 2).0, Lane::Bulk);
+            limits.extend(messages.changed.pop().map(|to| messages.inflight_messages_max(to)));
+        }
+        assert_eq!(limits, [1, INFLIGHT_LONG_MESSAGES_MAX, 1], "the first time it was in vain");
+        assert_eq!(send(messages, append(1, 130, 133), LONG / 2, 129).0, Lane::Turn);
+        assert_eq!(messages.inflight_messages_max(2), INFLIGHT_MESSAGES_MAX);
     }
 
     #[test]
