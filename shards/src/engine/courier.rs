@@ -139,6 +139,7 @@ impl Courier<'_> {
         replica.tell_links(self.outbox, &mut message);
         replica.leave_out_acknowledged(&mut message);
         if self.outbox.reaches(address) && replica.set_position(&mut message) {
+            replica.note_departure(&message);
             let lane = replica.lane(&mut message);
             // What has got a lane is taken for under way, so nobody asks for one without a link.
             match message.entries.iter().any(is_stub) {

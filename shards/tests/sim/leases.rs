@@ -68,3 +68,20 @@ fn a_read_by_lease_that_finds_its_key_due_waits_for_no_tick() {
     }
     stage.judge().expect("no violation");
 }
+
+#[test]
+fn a_handover_that_never_came_about_leaves_the_leader_its_lease() {
+    let mut stage = settled().expect("no violation");
+    let term = |stage: &Stage| stage.status(1).map(|status| status.leader.term);
+    let before = term(&stage);
+    stage.block(&[2], &[1]);
+    stage.ask_anew(1, set("unacknowledged", None));
+    stage.pass(10 * MILLI).expect("no violation");
+    stage.transfer(1, 2);
+    stage.pass(800 * MILLI).expect("no violation");
+    stage.unblock(&[2], &[1]);
+    stage.ask_anew(1, Input::Get);
+    assert_eq!(stage.pass_until(50 * MILLI, has_lease), Ok(true));
+    assert_eq!(term(&stage), before);
+    stage.judge().expect("no violation");
+}

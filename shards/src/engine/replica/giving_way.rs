@@ -150,6 +150,10 @@ mod tests {
         replica.lease.extend(term, Nanos(0));
         assert!(replica.lease.holds(term, Nanos(1)));
         assert!(successor(&mut replica, &[]).is_some());
+        assert!(replica.lease.holds(term, Nanos(1)), "nobody has been told yet");
+        for message in std::mem::take(&mut replica.raw.raft.msgs) {
+            replica.note_departure(&message);
+        }
         assert!(!replica.lease.holds(term, Nanos(1)));
     }
 

@@ -9,7 +9,7 @@
 //! and so does one whose core is [slow](super::giving_way) or [lacks a link](super::bridging).
 
 use raft::ProgressState;
-use raft::eraftpb::{ConfChange, ConfChangeType};
+use raft::eraftpb::{ConfChange, ConfChangeType, Message, MessageType};
 
 use super::arrears::Arrears;
 use super::bridging::FollowerLinks;
@@ -202,14 +202,21 @@ impl Replica {
         others.filter(|node| !avoid.contains(node)).filter_map(|&node| self.caught_up_voter(node))
     }
 
-    /// Asks raft-rs to hand the leadership to `id`. From here on another may lead in the next term
-    /// at any moment, elected by votes that no lease holds back.
-    #[expect(clippy::disallowed_methods, reason = "this is the one place")]
+    /// Asks raft-rs to hand the leadership to `id`, once that has all entries.
     pub(super) fn hand_over(&mut self, id: u64) {
-        if !defect::is(Defect::LeaseAfterTimeoutNow) {
+        self.raw.transfer_leader(id);
+    }
+
+    /// Looks at a message that is about to leave. From the one on that tells another to take over,
+    /// that may lead in the next term at any moment, elected by votes that no lease holds back.
+    /// A handover that fails before has done no harm, and may be followed by a long term.
+    #[inline]
+    pub fn note_departure(&mut self, message: &Message) {
+        if message.msg_type == MessageType::MsgTimeoutNow as i32
+            && !defect::is(Defect::LeaseAfterTimeoutNow)
+        {
             self.lease.forgo(Term(self.raw.raft.term));
         }
-        self.raw.transfer_leader(id);
     }
 
     /// The voter on `node`, if it is heard of, keeps up and is sound. One whose disk stands still
