@@ -25,7 +25,7 @@
 
 use std::collections::VecDeque;
 
-use super::reads::ReadBatch;
+use super::reads::{BATCH_READS_MAX, ReadBatch};
 use super::{Origin, Parcel};
 use crate::defect::{self, Defect};
 use crate::ids::{Index, Millis, Nanos, Term};
@@ -66,9 +66,44 @@ struct Pending {
     stage: Stage,
     age_ticks: u32,
     batch: ReadBatch,
+    /// At least the connections of this core that have reads in it, once a recall has asked.
+    /// Thousands of them that each write behind some reads would each look at all that wait.
+    connections: Option<Vec<u32>>,
+}
+
+/// The connection of this core that has asked, if one has.
+fn connection_of(parcel: &Parcel<'_>) -> Option<u32> {
+    match parcel.origin {
+        Origin::Local(token) => Some(token.connection),
+        Origin::Remote { .. } => None,
+    }
 }
 
 impl Pending {
+    fn new(stage: Stage, age_ticks: u32, batch: ReadBatch) -> Self {
+        Pending { stage, age_ticks, batch, connections: None }
+    }
+
+    /// Whether a read that has come so far can be added. A recall copies what it leaves of a batch.
+    fn takes(&self, stage: Stage) -> bool {
+        self.stage == stage && self.batch.len() < BATCH_READS_MAX
+    }
+
+    fn push(&mut self, parcel: &Parcel<'_>) {
+        self.batch.push(parcel);
+        self.connections = None;
+    }
+
+    fn may_have_reads_of(&mut self, connection: u32) -> bool {
+        let connections = self.connections.get_or_insert_with(|| {
+            let mut connections: Vec<_> =
+                self.batch.iter().filter_map(|parcel| connection_of(&parcel)).collect();
+            connections.dedup();
+            connections
+        });
+        connections.contains(&connection)
+    }
+
     /// Its point, if with `applied` applied it waits for nothing but its turn.
     fn reached(&self, applied: Index) -> Option<ReadPoint> {
         let Stage::Confirmed(point) = self.stage else { return None };
@@ -100,6 +135,8 @@ impl Runnable {
 #[derive(Debug)]
 pub struct FollowerReads {
     pending: VecDeque<Pending>,
+    /// Bytes of their commands.
+    held_bytes: usize,
     /// Questions of this life have greater numbers than the first, up to the latest.
     first_attempt: u64,
     latest_attempt: u64,
@@ -114,6 +151,7 @@ impl FollowerReads {
         let first_attempt = first_attempt >> 1;
         FollowerReads {
             pending: VecDeque::new(),
+            held_bytes: 0,
             first_attempt,
             latest_attempt: first_attempt,
             recalled: None,
@@ -123,8 +161,9 @@ impl FollowerReads {
     /// Adds a read to the next question.
     pub fn push(&mut self, parcel: &Parcel<'_>) {
         self.recalled = None;
+        self.held_bytes += parcel.command.len();
         match self.pending.back_mut() {
-            Some(pending) if pending.stage == Stage::Gathering => pending.batch.push(parcel),
+            Some(pending) if pending.takes(Stage::Gathering) => pending.push(parcel),
             _ => self.add(self.pending.len(), Stage::Gathering, 0, parcel),
         }
     }
@@ -133,11 +172,12 @@ impl FollowerReads {
     /// would let later reads pass, if the key is written before that.
     pub fn push_due(&mut self, parcel: &Parcel<'_>, tried: &Runnable) {
         self.recalled = None;
+        self.held_bytes += parcel.command.len();
         let stage = Stage::Due(tried.running, tried.applied);
         let place = self.due_len();
         let last = self.pending.range_mut(..place).next_back();
-        match last.filter(|pending| pending.stage == stage) {
-            Some(pending) => pending.batch.push(parcel),
+        match last.filter(|pending| pending.takes(stage)) {
+            Some(pending) => pending.push(parcel),
             None => self.add(place, stage, tried.age_ticks, parcel),
         }
     }
@@ -150,12 +190,12 @@ impl FollowerReads {
     fn add(&mut self, place: usize, stage: Stage, age_ticks: u32, parcel: &Parcel<'_>) {
         let mut batch = ReadBatch::default();
         batch.push(parcel);
-        self.pending.insert(place, Pending { stage, age_ticks, batch });
+        self.pending.insert(place, Pending::new(stage, age_ticks, batch));
     }
 
     /// Bytes of the commands that wait.
     pub fn held_bytes(&self) -> usize {
-        self.pending.iter().map(|pending| pending.batch.bytes_len()).sum()
+        self.held_bytes
     }
 
     /// Whether nobody waits.
@@ -235,7 +275,8 @@ impl FollowerReads {
         };
         let mut times = self.pending.iter().map(runs_as_of).enumerate();
         let (place, running) = times.find_map(|(place, running)| Some((place, running?)))?;
-        let Pending { stage, age_ticks, batch } = self.pending.remove(place)?;
+        let Pending { stage, age_ticks, batch, .. } = self.pending.remove(place)?;
+        self.held_bytes -= batch.bytes_len();
         Some(Runnable { batch, running, applied, stage, age_ticks })
     }
 
@@ -244,7 +285,8 @@ impl FollowerReads {
         let Runnable { mut batch, stage, age_ticks, .. } = runnable;
         batch.forget_first(done);
         self.recalled = None;
-        self.pending.insert(self.due_len(), Pending { stage, age_ticks, batch });
+        self.held_bytes += batch.bytes_len();
+        self.pending.insert(self.due_len(), Pending::new(stage, age_ticks, batch));
     }
 
     /// Whether reads wait for nothing but their turn now that `applied` is applied.
@@ -291,10 +333,10 @@ impl FollowerReads {
             return recalled;
         }
         for pending in &mut self.pending {
-            let is_of_connection = |parcel: &Parcel<'_>| match parcel.origin {
-                Origin::Local(token) => token.connection == connection,
-                Origin::Remote { .. } => false,
-            };
+            if !pending.may_have_reads_of(connection) {
+                continue;
+            }
+            let is_of_connection = |parcel: &Parcel<'_>| connection_of(parcel) == Some(connection);
             for parcel in pending.batch.take_if(is_of_connection).iter() {
                 recalled.push(&parcel);
             }
@@ -305,6 +347,7 @@ impl FollowerReads {
 
     fn forget_empty(&mut self) {
         self.pending.retain(|pending| !pending.batch.is_empty());
+        self.held_bytes = self.pending.iter().map(|pending| pending.batch.bytes_len()).sum();
     }
 }
 
@@ -450,6 +493,24 @@ mod tests {
         assert!(reads.is_empty());
         reads.push(&parcel(7));
         assert_eq!(reads.recall(1).len(), 1, "it has come behind the last recall");
+    }
+
+    #[test]
+    fn many_reads_are_recalled_in_order_from_short_batches_and_what_they_hold_is_counted() {
+        let mut reads = FollowerReads::new(LIFE);
+        reads.push(&parcel(0));
+        assert!(reads.recall(1).is_empty());
+        (1..1_000).for_each(|sequence| reads.push(&parcel(sequence)));
+        assert_eq!((reads.pending.len(), reads.held_bytes()), (4, 3_000));
+        let odd = (1..1_000).step_by(2).map(|sequence| parcel(sequence).origin);
+        assert!(reads.recall(1).iter().map(|parcel| parcel.origin).eq(odd));
+        let asked = reads.ask().expect("a question");
+        reads.confirm(asked, point(1, 0));
+        let tried = reads.next_runnable(Index(1), Millis(0)).expect("a batch");
+        reads.push_due(&parcel(0), &tried);
+        reads.put_back(tried, 10);
+        assert_eq!(reads.held_bytes(), 3 * 491);
+        assert_eq!((runnable(&mut reads, 2, 0).len(), reads.held_bytes()), (491, 0));
     }
 
     #[test]

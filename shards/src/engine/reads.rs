@@ -36,7 +36,7 @@ use crate::store::Ahead;
 /// Ticks after which an unconfirmed round is tried again.
 const RETRY_TICKS: u32 = 3;
 /// Reads of one batch: a turn can end only between two, or behind one that may be much work.
-const BATCH_READS_MAX: usize = 256;
+pub(super) const BATCH_READS_MAX: usize = 256;
 /// Batches whose memory is kept.
 const SPARES_MAX: usize = 8;
 /// One whose commands have had more bytes is not kept: each of hundreds of replicas has its own.

@@ -10,6 +10,7 @@
 //! heard again.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use super::frames::{RequestFlags, RequestsHeader};
 use super::outbox::Outbox;
@@ -39,7 +40,7 @@ struct Item {
     end: u32,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Batch {
     shard: ShardId,
     to: Address,
@@ -48,6 +49,11 @@ struct Batch {
     /// How many of them are open.
     open: usize,
     is_sent: bool,
+    /// The items that follow each other from one connection and were not recalled. Thousands of
+    /// connections that each write behind some reads would each look at all items.
+    runs: Vec<(u32, Range<u32>)>,
+    /// For how many items that is known: it is found out when a recall asks.
+    seen: u32,
 }
 
 impl Batch {
@@ -66,6 +72,28 @@ impl Batch {
                 closed(self, ordinal);
             }
         }
+    }
+
+    /// Closes the open items of a connection, and adds them to `closed`.
+    fn close_those_of(&mut self, connection: u32, closed: &mut ReadBatch) {
+        let seen = std::mem::replace(&mut self.seen, self.items.len() as u32);
+        for (ordinal, item) in (seen..).zip(&self.items[seen as usize..]) {
+            match self.runs.last_mut() {
+                Some((last, run)) if (*last, run.end) == (item.token.connection, ordinal) => {
+                    run.end += 1;
+                }
+                _ => self.runs.push((item.token.connection, ordinal..ordinal + 1)),
+            }
+        }
+        let mut runs = std::mem::take(&mut self.runs);
+        let recalled = runs.extract_if(.., |(whose, _)| *whose == connection);
+        for ordinal in recalled.flat_map(|(_, run)| run) {
+            if std::mem::take(&mut self.items[ordinal as usize].is_open) {
+                self.open -= 1;
+                closed.push(&parcel_of(self, ordinal as usize));
+            }
+        }
+        self.runs = runs;
     }
 
     /// One that was not sent yet may still be added to.
@@ -133,8 +161,7 @@ impl SiblingReads {
         let id = *self.filling.entry(shard).or_insert_with(|| {
             let id = self.next_batch | REPLICA_BATCH;
             self.next_batch += 1;
-            let (bytes, items) = Default::default();
-            self.batches.insert(id, Batch { shard, to, bytes, items, open: 0, is_sent: false });
+            self.batches.insert(id, Batch { shard, to, ..Batch::default() });
             id
         });
         if let Some(batch) = self.batches.get_mut(&id) {
@@ -199,10 +226,7 @@ impl SiblingReads {
             return recalled;
         }
         for batch in self.batches.values_mut().filter(|batch| batch.shard == shard) {
-            batch.close_if(
-                |item| item.token.connection == connection,
-                |batch, ordinal| recalled.push(&parcel_of(batch, ordinal)),
-            );
+            batch.close_those_of(connection, &mut recalled);
         }
         if !recalled.is_empty() {
             self.forget_what_is_over();
