@@ -884,7 +884,7 @@ impl Core {
             delay: &mut self.delay,
         };
         let goes_on = replica.end_turn(now, &mut self.journal, &mut courier);
-        let (view, leads) = (replica.view(), replica.leads());
+        let (view, leads, has_stopped) = (replica.view(), replica.leads(), replica.has_stopped());
         let wants_removal = replica.wants_removal();
         let calm = replica.calm(self.config.calm_ticks_max);
         let is_held = self.journal.is_busy() && replica.has_to_propose();
@@ -908,7 +908,9 @@ impl Core {
                 self.end_transfers_of(shard);
             }
         }
-        if self.router.observe_own(shard, view) || is_untold {
+        // One that has stopped hears nothing, so that others know better from then on.
+        let is_current = is_untold || !has_stopped;
+        if is_current && self.router.observe_own(shard, view) || is_untold {
             self.publish(shard, outputs);
         }
         if goes_on {
@@ -926,8 +928,8 @@ impl Core {
 
     /// Tells one core of each node without a replica, which tells its siblings: if every core told
     /// every other, a node would send as many frames as the square of its cores. In case that core
-    /// has fallen silent, the others are told as well, one after the other. Where the core of a
-    /// member has, all others of its node are told: they hear of the shard from that one alone.
+    /// has fallen silent, the others are told as well, one after the other. Where a member
+    /// has, all cores of its node are told: they hear of the shard from that replica alone.
     fn announce(&mut self, shard: ShardId, view: LeaderView) {
         let Some(Some(Home { member: Member::Replica(replica), .. })) =
             self.homes.get(usize::from(shard.0))
@@ -938,7 +940,7 @@ impl Core {
             if replica.misses(*node) {
                 let home = self.outbox.home(shard, *node);
                 let cores = (0..self.outbox.cores_of(*node)).map(CoreIndex);
-                for to in cores.map(|core| Address { core, ..home }).filter(|to| *to != home) {
+                for to in cores.map(|core| Address { core, ..home }) {
                     if let Some(frame) = self.outbox.frame(to, Lane::Turn) {
                         frame.leaders(std::iter::once((shard, view)));
                     }

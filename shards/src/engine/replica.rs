@@ -441,6 +441,11 @@ impl Replica {
         self.stopped.is_none() && self.raw.raft.state == StateRole::Leader
     }
 
+    /// Whether it takes part in nothing any more.
+    pub fn has_stopped(&self) -> bool {
+        self.stopped.is_some()
+    }
+
     /// Whether it has been taken in as a voter.
     pub fn is_voter(&self) -> bool {
         self.log.conf_state().voters.contains(&self.me.0)
@@ -450,7 +455,8 @@ impl Replica {
     pub fn view(&self) -> LeaderView {
         let raft = &self.raw.raft;
         // raft-rs forgets a leader when it campaigns, which one without a vote never does.
-        let is_gone = !raft.promotable() && raft.pass_election_timeout();
+        let is_gone = !raft.promotable() && raft.pass_election_timeout()
+            || self.has_stopped() && raft.leader_id == self.me.0;
         LeaderView {
             term: Term(raft.term),
             leader: (raft.leader_id != 0 && !is_gone).then(|| ReplicaId(raft.leader_id).node()),
@@ -866,7 +872,7 @@ impl Replica {
     }
 
     /// Stops for good: what this replica holds cannot be trusted or understood.
-    fn stop(&mut self, reason: String, courier: &mut Courier<'_>) {
+    pub(super) fn stop(&mut self, reason: String, courier: &mut Courier<'_>) {
         courier.event(Event::ReplicaStopped(self.shard, reason.clone()));
         self.stopped = Some(reason);
         // No tick would end them, and the loan that goes with them.

@@ -499,6 +499,19 @@ fn a_checkpoint_needs_room_for_what_is_not_applied_as_well() {
 }
 
 #[test]
+fn a_checkpoint_needs_room_for_what_is_not_committed_as_well() {
+    let (mut engine, mut now, mut outputs) = durable_lone_leader();
+    engine.step(now, Input::DiskRoom(1 << 20), &mut outputs);
+    forward(&mut engine, now, ShardId(0), &set(&[1; 1_000], Expiry::Never), 2_000);
+    for _ in 0..2 {
+        engine.step(now, Input::EndOfTurn, &mut outputs);
+        now.monotonic.0 += engine.config.tick.0;
+    }
+    engine.step(now, Input::EndOfTurn, &mut outputs);
+    assert!(engine.journal.is_short_of_room());
+}
+
+#[test]
 fn what_several_turns_record_goes_to_the_log_in_one_write() {
     let (mut engine, now, mut outputs) = durable_lone_leader();
     for _ in 0..3 {
@@ -843,4 +856,22 @@ fn a_quota_shows_in_the_delay_also_where_ticks_keep_step_with_it() {
         }
         assert_eq!(engine.delays().0 > crate::contract::LEADER_DELAY_MAX, is_slow);
     }
+}
+
+#[test]
+fn the_core_of_a_replica_that_has_stopped_finds_the_next_leader() {
+    let (mut engines, former, mut now) = three_cores();
+    let shard = ShardId(0);
+    engines[former].with_replica(shard, &mut Outputs::default(), |replica, courier| {
+        replica.stop("for a test".to_owned(), courier);
+    });
+    engines[former].mark_dirty(shard);
+    settle(&mut engines, now);
+    assert_eq!(engines[former].router.view(shard).leader, None);
+    for _ in 0..200 {
+        now.monotonic.0 += config().tick.0;
+        settle(&mut engines, now);
+    }
+    let next = engines.iter().find(|engine| engine.leads(shard)).expect("a leader");
+    assert_eq!(engines[former].router.view(shard).leader, Some(next.own.node));
 }

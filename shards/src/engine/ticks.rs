@@ -55,7 +55,7 @@ impl Core {
         let mut log_bytes = self.pass_calm_by(&mut visited);
         let mut warming = Warming::new(self, visited.iter().copied()).with_stores();
         let mut spare = std::mem::take(&mut self.spare_log_bytes);
-        let (arrears_limit, mut arrears_bytes) = (self.arrears_limit, 0);
+        let (arrears_limit, mut arrears_bytes, mut stuck_bytes) = (self.arrears_limit, 0, 0);
         let late = self.admission.late_before(now.monotonic);
         for &shard in &visited {
             warming.advance(self);
@@ -68,6 +68,7 @@ impl Core {
             if let Some(replica) = self.replica_mut(shard) {
                 log_bytes += replica.share_log_bytes(&mut spare);
                 arrears_bytes += replica.tick_arrears(arrears_limit);
+                stuck_bytes += replica.stuck_bytes();
             }
         }
         visited.clear();
@@ -79,8 +80,8 @@ impl Core {
         self.spare_log_bytes = SpareLogBytes::of(store_bytes, log_bytes);
         self.limit_arrears(arrears_bytes, store_bytes, outputs);
         self.pace_scrubbing(store_bytes);
-        // A checkpoint holds what is not applied as well.
-        self.tick_journal(store_bytes + arrears_bytes as u64, &mut outputs.events);
+        // A checkpoint holds what is not applied as well, be it committed or not.
+        self.tick_journal(store_bytes + (arrears_bytes + stuck_bytes) as u64, &mut outputs.events);
         self.router.owing(late).for_each(|node| self.admission.note_late(node, now.monotonic));
         self.router.tick(&self.outbox, &mut self.verdicts);
         self.router.expire(now.monotonic, &mut self.verdicts);

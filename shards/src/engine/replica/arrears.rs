@@ -120,6 +120,16 @@ impl Replica {
         bytes
     }
 
+    /// Bytes of the entries that are not committed, if none has been for some ticks: they may stay
+    /// for as long as a majority is missing.
+    pub fn stuck_bytes(&self) -> usize {
+        let committed = Index(self.raw.raft.raft_log.committed);
+        match self.arrears.committed_at_ticks[0] == committed {
+            true => self.log.bytes_between(committed, self.log.last()),
+            false => 0,
+        }
+    }
+
     /// Whether it was late at the last tick, or worse.
     #[inline]
     pub fn is_late(&self) -> bool {
