@@ -1,4 +1,4 @@
-//! What this process takes of the machine, as the kernel counts it.
+//! What this process takes of the machine, as the kernel counts it, and how it gives memory back.
 
 use std::time::Duration;
 
@@ -7,6 +7,13 @@ pub fn resident_bytes() -> Option<u64> {
     let fields = std::fs::read_to_string("/proc/self/statm").ok()?;
     let pages: u64 = fields.split(' ').nth(1)?.parse().ok()?;
     Some(pages * rustix::param::page_size() as u64)
+}
+
+/// Lets the allocator give the kernel what was freed, if that is due. By itself it looks only while
+/// it is used, so that a node that falls quiet after a burst would keep hundreds of megabytes.
+pub fn give_memory_back() {
+    // SAFETY: it has no preconditions, and touches nothing that is allocated.
+    unsafe { libmimalloc_sys::mi_collect(false) };
 }
 
 /// Processor time used in user mode, and in the kernel.

@@ -417,7 +417,7 @@ impl RaftLog {
     pub fn restore(&self, index: Index, term: Term, conf_state: ConfState) {
         let mut state = self.inner.state.borrow_mut();
         assert!(index.0 > state.applied.0, "a snapshot may not take the log back");
-        state.entries.clear();
+        state.entries = VecDeque::new();
         state.bytes = 0;
         state.base = (index.0, term.0);
         state.applied = state.base;

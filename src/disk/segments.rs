@@ -187,6 +187,13 @@ impl SegmentFiles {
             self.segments.remove(&number);
             released += 1;
         }
+        // Those of a log that was longer.
+        while self.spares.len() > SPARES_MIN.max(self.segments.len())
+            && let Some(spare) = self.spares.last()
+        {
+            remove_unless_gone(spare)?;
+            self.spares.pop();
+        }
         Ok(released)
     }
 
@@ -345,6 +352,8 @@ mod tests {
         assert_eq!((files.segments(), files.spares()), (4, 4));
         assert_eq!(files.release(8).expect("nothing left to release"), 0);
         assert_eq!(names(directory.path()).len(), 8);
+        files.release(11).expect("a release");
+        assert_eq!(names(directory.path()).len(), 1 + SPARES_MIN, "the log has shrunk");
     }
 
     #[test]

@@ -32,6 +32,8 @@ use crate::raft_log::is_stub;
 
 /// Room for more messages than this is not kept.
 const MAILBOX_MESSAGES_MAX: usize = 16;
+/// Nor for more new entries: a follower that catches up is sent thousands at once.
+const NEW_ENTRIES_MAX: usize = 64;
 /// Messages that wait for the log. While a disk is full every heartbeat would add one, so that
 /// beyond this they are dropped, as a network may. Those that come with a record are kept: the
 /// leader's window bounds them.
@@ -295,6 +297,7 @@ impl Replica {
         self.log.append(entries);
         let (first, last) = (position(entries.first()?), position(entries.last()?));
         self.raw.raft.raft_log.stable_entries(last.0.0, last.1.0);
+        self.raw.raft.raft_log.unstable.entries.shrink_to(NEW_ENTRIES_MAX);
         if defect::is(Defect::NotDoneForTruncated) {
             self.disown_truncated(first, courier);
         }
