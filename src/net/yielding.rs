@@ -17,6 +17,9 @@ use std::time::{Duration, Instant};
 const LONG: Duration = Duration::from_millis(2);
 /// Of so much time, one part may go to others in long stretches.
 const TIME_PER_LONG: u32 = 100;
+/// No stretch counts for more. The kernel lets nobody keep a CPU for so long that another waits
+/// for: the process or its machine has stood still.
+const LONGEST: Duration = Duration::from_millis(50);
 /// So much of the time before a long stretch counts towards that share.
 const CREDIT_MAX: Duration = Duration::from_secs(1);
 
@@ -51,7 +54,7 @@ impl Yielding {
     fn note(&mut self, now: Instant, taken: Duration) {
         if taken >= LONG {
             let credit_from = now.checked_sub(CREDIT_MAX).unwrap_or(now);
-            self.settled_at = self.settled_at.max(credit_from) + taken * TIME_PER_LONG;
+            self.settled_at = self.settled_at.max(credit_from) + taken.min(LONGEST) * TIME_PER_LONG;
         }
     }
 }
@@ -83,6 +86,15 @@ mod tests {
             let share = share_of_others(Duration::from_millis(milliseconds));
             assert!((0.008..0.012).contains(&share), "{share} for {milliseconds} ms each time");
         }
+    }
+
+    #[test]
+    fn a_pause_of_a_minute_is_forgotten_within_seconds() {
+        let mut yielding = Yielding::new();
+        let pause = Duration::from_secs(60);
+        let now = Instant::now() + pause;
+        yielding.note(now, pause);
+        assert!(!yielding.may_yield(now) && yielding.may_yield(now + Duration::from_secs(5)));
     }
 
     #[test]
