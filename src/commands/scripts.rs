@@ -153,13 +153,15 @@ pub(super) fn add_program(
     program: Program,
 ) {
     let Some((shard, slot)) = place_of(execution, keys) else { return };
+    let mut keys: Vec<_> = keys.iter().map(|&key| key.into()).collect();
+    keys.sort_unstable();
     let connection = &mut *execution.connection;
     let job = Job {
         origin: (connection.id(), connection.replies.next_sequence()),
         shard,
         request,
         program,
-        keys: keys.iter().map(|&key| key.into()).collect(),
+        keys,
         version: execution.settings.version,
         began: Nanos(0),
         number: 0,

@@ -326,6 +326,7 @@ impl Table {
         let range = from & HOME_MASK..end;
         for chunk_number in (home..chunks).chain(0..home) {
             let chunk = part.chunks.get(chunk_number);
+            chunk.addresses().for_each(|address| keys.prefetch(address));
             for address in chunk.addresses() {
                 if range.contains(&keys.hash(address).home_bits()) {
                     visit(address);

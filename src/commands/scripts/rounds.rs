@@ -147,7 +147,7 @@ pub struct Job {
     pub request: Vec<u8>,
     /// What it is.
     pub program: Program,
-    /// Its keys.
+    /// Its keys, in ascending order: each that a script names is looked up among them.
     pub keys: Vec<Rc<[u8]>>,
     /// The protocol of the reply.
     pub version: Version,

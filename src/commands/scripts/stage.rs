@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use proto::notes::Call;
-use proto::resp::request::{Arguments, Parsed, RequestParser};
+use proto::resp::request::{Parsed, RequestParser};
 use proto::resp::{Version as Resp, encode};
 use shards::collections::{Action, Call as CollectionCall, Elements, Kind, answer_bytes};
 use shards::command::{Command, ExpireCondition, Expiry, Operation, SetCondition};
@@ -113,7 +113,8 @@ pub struct Stage<'f> {
 }
 
 impl<'f> Stage<'f> {
-    /// A copy of what was found, in the store that the last stage has left, if any.
+    /// A copy of what was found, by ascending keys, in the store that the last stage has left, if
+    /// any.
     pub fn new(found: &'f [Found], spare: Option<Store>, context: &SessionContext<'_>) -> Self {
         Stage {
             found,
@@ -439,7 +440,8 @@ impl<'f> Stage<'f> {
     /// Whether the keys are as a transaction wants them to be, and those before it have left them.
     fn is_as_expected(&mut self, mut expectations: &[u8]) -> bool {
         while let Ok((command, length)) = Command::decode(expectations) {
-            let was_read = self.found.iter().any(|found| *found.key == *command.key);
+            let was_read =
+                self.found.binary_search_by_key(&command.key, |found| &found.key).is_ok();
             let place = written(self.outcomes.len());
             let expected = self.store.apply(place, &command, Answer::Unwanted);
             if !was_read || expected.status != Status::Ok {
@@ -540,7 +542,7 @@ impl<'f> Stage<'f> {
             is_too_large |= self.is_full(request);
             let admitted = match is_too_large {
                 true => Err(errors::TRANSACTION_TOO_LARGE),
-                false => admit(&mut call_parser, request, keys, *may_write),
+                false => admit(&mut call_parser, request, &job.keys, *may_write),
             };
             match admitted {
                 Err(text) => encode::error(reply, text.as_bytes()),
@@ -840,14 +842,14 @@ fn copy(found: &[Found], spare: Option<Store>, context: &SessionContext<'_>) -> 
     store
 }
 
-/// Parses what a script with these keys has called.
+/// Parses what a script with these keys, in ascending order, has called.
 ///
 /// # Errors
 /// Why it cannot run there.
 fn admit<'a>(
     parser: &'a mut RequestParser,
     request: &'a [u8],
-    keys: Arguments<'_>,
+    keys: &[Rc<[u8]>],
     may_write: bool,
 ) -> Result<ParsedRequest<'a>, &'static str> {
     let Ok(Parsed::Request { .. }) = parser.parse(request, usize::MAX) else {
@@ -871,7 +873,7 @@ fn admit<'a>(
     if spec.flags.has(WRITE) && !may_write {
         return Err("ERR Write commands are not allowed from read-only scripts.");
     }
-    let is_foreign = |key: &[u8]| keys.iter().all(|own| own != key);
+    let is_foreign = |key: &[u8]| keys.binary_search_by(|own| (**own).cmp(key)).is_err();
     let has_foreign = match spec.flags.has(MOVABLE_KEYS) || !spec.subcommands.is_empty() {
         // If it has none, or cannot count them, that is its own affair.
         true => keys_of(arguments).is_ok_and(|(_, named)| named.into_iter().any(is_foreign)),
