@@ -15,6 +15,7 @@ mod table;
 use std::io;
 use std::process::ExitCode;
 
+use ::shards::wal;
 use clap::{ArgMatches, Args as _, Command};
 
 use crate::config::{Machine, NodeConfig, add_flags, cpus};
@@ -68,7 +69,7 @@ fn command() -> Command {
         .subcommand(shards)
         .subcommand(cores)
         .subcommand(limits)
-        .subcommand(Command::new("version").about("Prints the version"))
+        .subcommand(Command::new("version").about("Prints the version, and those of its formats"))
 }
 
 /// Runs the command line of this process. `serve` runs a node until it was told to stop.
@@ -110,7 +111,11 @@ fn dispatch(
         Some(("limits", matches)) => limits::run(options(matches)?),
         Some(("version", _)) => {
             use std::io::Write as _;
-            writeln!(io::stdout(), "coracle {}", env!("CARGO_PKG_VERSION"))?;
+            let mut out = io::stdout();
+            writeln!(out, "coracle {}", env!("CARGO_PKG_VERSION"))?;
+            let (oldest, format) = (wal::OLDEST_FORMAT_VERSION, wal::FORMAT_VERSION);
+            writeln!(out, "logs: format {format}, reads {oldest} to {format}")?;
+            writeln!(out, "links: version {}", proto::peer::VERSION)?;
             Ok(())
         }
         _ => Err(CommandError::NotBegun("there is no such command".into())),

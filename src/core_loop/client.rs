@@ -79,7 +79,9 @@ pub struct Client {
     is_blocked: bool,
     in_flight: u32,
     /// Whether it has asked something of all cores lately.
-    pub publishes: bool,
+    publishes: bool,
+    /// The number of the request behind the last that may have.
+    published_before: u32,
     /// Whether it is on the list of those that wait until others have caught up.
     pub is_listed: bool,
     /// Whether it is on the list of connections to be written.
@@ -162,6 +164,7 @@ impl Client {
             is_blocked: false,
             in_flight: 0,
             publishes: false,
+            published_before: 0,
             is_listed: false,
             is_dirty: false,
             is_gathering: false,
@@ -195,6 +198,11 @@ impl Client {
     /// publishes goes on.
     pub fn is_held_back(&self, Congestion { all, publishers }: Congestion) -> bool {
         all || publishers && self.publishes
+    }
+
+    /// It has asked something of all cores, or is about to.
+    pub fn note_publishing(&mut self) {
+        (self.publishes, self.published_before) = (true, self.session.next_sequence());
     }
 
     /// Replies that will still name it when it has closed: of the engine, and of scripts.
@@ -518,8 +526,13 @@ impl Client {
         let called = lent.context.pubsub.asked.len() - calls_before;
         let asked = lent.context.requests.requests().len() - before + called;
         let is_held_back = next == Next::Resumed && self.is_held_back(lent.congestion);
-        let has_messages = called > 0 || self.session.has_waiting_messages();
-        self.publishes = has_messages || self.publishes && (self.in_flight > 0 || is_held_back);
+        if called > 0 || self.session.has_waiting_messages() {
+            self.note_publishing();
+        } else if self.publishes && !is_held_back {
+            // One that many callers share always has something in flight.
+            self.publishes =
+                self.in_flight > 0 && self.session.owes_reply_before(self.published_before);
+        }
         self.in_flight += asked as u32;
         self.is_paused = matches!(
             next,

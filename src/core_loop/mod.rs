@@ -55,6 +55,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use proto::notes::is_note;
+use proto::peer::PeerError;
 use shards::contract::{AdminCommand, CoreConfig, Input, Outputs};
 use shards::engine::Core;
 use shards::ids::{Address, NodeId};
@@ -188,6 +189,8 @@ pub struct Shared {
     pub strangers: Seats,
     /// What was last said about each peer that was refused.
     complaints: RefCell<std::collections::BTreeMap<Address, String>>,
+    /// Whether it was said that one speaks another version, and so cannot say who it is.
+    has_met_other_version: Cell<bool>,
 }
 
 /// Runs a core until it is told to stop.
@@ -319,6 +322,7 @@ fn assemble(start: CoreStart) -> io::Result<Assembled> {
         refusals: Seats::new(REFUSALS_MAX),
         strangers: Seats::new(STRANGERS_MAX),
         complaints: RefCell::default(),
+        has_met_other_version: Cell::new(false),
     };
     let (ports, control) = (start.ports, start.control);
     Ok(Assembled { shared: Rc::new(shared), ports, control, writer, rest, inbox })
@@ -400,6 +404,14 @@ impl Shared {
             let source = source.map(|source| source.ip());
             tracing::warn!(peer = %from, ?source, reason, "refused a peer");
             reason.clone_into(last);
+        }
+    }
+
+    /// Logs that a peer of another version was refused, once.
+    pub fn complain_about_version(&self, source: Option<SocketAddr>, error: PeerError) {
+        if !self.has_met_other_version.replace(true) {
+            let source = source.map(|source| source.ip());
+            tracing::warn!(?source, reason = %error, "refused a peer");
         }
     }
 

@@ -14,7 +14,7 @@ use crate::net::protection::TLS_HANDSHAKE;
 use crate::net::stream::{Stream, Transport};
 use crate::net::timers::with_deadline;
 use crate::peers::outbound::receive_some;
-use crate::session::BINARY_REQUEST_MAGIC;
+use crate::session::is_binary;
 
 /// What a client is told for which there is no room.
 pub const NO_ROOM: &[u8] = b"-ERR max number of clients reached\r\n";
@@ -37,7 +37,8 @@ pub async fn turn_away(shared: Rc<Shared>, socket: Socket) {
         )
         .await;
         let has_ended = matches!(received, Some(Err(_)));
-        let speaks_resp = !matches!(first.first(), Some(&(BINARY_REQUEST_MAGIC | TLS_HANDSHAKE)));
+        let speaks_resp =
+            first.first().is_none_or(|&first| !is_binary(first) && first != TLS_HANDSHAKE);
         if !has_ended && speaks_resp {
             // It fits into the buffer of a new connection; whoever is gone needs no answer.
             let _ = stream.send(NO_ROOM);

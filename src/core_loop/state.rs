@@ -426,7 +426,9 @@ impl State {
                 self.clients.count_late_reply(id);
                 continue;
             };
-            client.publishes |= has_published;
+            if has_published {
+                client.note_publishing();
+            }
             client.finish_script(sequence, &reply, &mut self.buffers);
             if !client.is_dirty {
                 client.is_dirty = true;
@@ -472,8 +474,10 @@ impl State {
             }
         }
         replies.headers = headers;
+        // Where each turn needs more than is kept, each would copy its replies to make room.
+        let kept_bytes = KEPT_BYTES_MAX.max(2 * replies.short_bytes());
         replies.clear();
-        replies.shrink_to(KEPT_BYTES_MAX);
+        replies.shrink_to(kept_bytes);
         while replies.wants_buffer()
             && let Some(buffer) = self.buffers.take_large(0..=LENT_BYTES_MAX)
         {
@@ -641,7 +645,7 @@ impl State {
         next
     }
 
-    /// Once a second: looks after lines and totals.
+    /// Once a second: looks after lines, totals and memory.
     pub fn look_after(&mut self, last: &mut NodeTotals) {
         self.look_after_lines();
         let overdue = self.clients.release_overdue(self.now_second());
@@ -656,6 +660,7 @@ impl State {
         let own = self.own_totals(last);
         *last = own;
         let totals = self.totals.publish(usize::from(self.here.core.0), own);
+        process::give_memory_back();
         let (cpu_user, cpu_system) = process::cpu_times();
         let resident_bytes = process::resident_bytes().unwrap_or(0);
         self.facts.totals = NodeTotals { resident_bytes, cpu_user, cpu_system, ..totals };

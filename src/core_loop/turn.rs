@@ -21,7 +21,7 @@ use crate::peers::{Pending, Sent};
 /// Requests that one turn gives to the engine. One command can name a million keys, which take
 /// longer than followers wait for a sign of their leader.
 pub const TURN_REQUESTS_MAX: usize = 32 << 10;
-/// Larger buffers than this are not kept for the next turn, in bytes.
+/// Larger buffers than this are not kept for long, in bytes.
 pub const KEPT_BYTES_MAX: usize = 8 << 20;
 
 /// How soon is looked again whether siblings, or clients, have made room.

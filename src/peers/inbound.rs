@@ -10,7 +10,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use proto::peer::{Acceptance, Hello, HelloReply, Lane, Parsed};
+use proto::peer::{Acceptance, Hello, HelloReply, Lane, Parsed, PeerError};
 use socket2::Socket;
 
 use super::lives::Unwelcome;
@@ -103,11 +103,18 @@ async fn greet(shared: &Rc<Shared>, stream: &Rc<Stream>) -> Option<(Hello, Purpo
         }
         Err(reason) => {
             shared.complain_about(address(hello.from), stream.peer_address(), &reason);
-            HelloReply::Refused(reason).encode(&mut bytes);
-            send_all(stream, &bytes)?;
-            sleep(REFUSAL_LINGER).await;
+            refuse(stream, reason).await;
             None
         }
+    }
+}
+
+/// Says why the connection is about to be closed.
+async fn refuse(stream: &Stream, reason: String) {
+    let mut bytes = Vec::new();
+    HelloReply::Refused(reason).encode(&mut bytes);
+    if send_all(stream, &bytes).is_some() {
+        sleep(REFUSAL_LINGER).await;
     }
 }
 
@@ -187,6 +194,12 @@ async fn receive_hello(shared: &Shared, stream: &Stream, bytes: &mut Vec<u8>) ->
             }
             Ok(Parsed::Incomplete { .. }) => {
                 receive_some(&shared.handshakes, stream, bytes, usize::MAX).await.ok()?
+            }
+            Err(error @ PeerError::Version(_)) => {
+                shared.complain_about_version(stream.peer_address(), error);
+                // It reads no further than the version, which is all that it has to know.
+                refuse(stream, error.to_string()).await;
+                return None;
             }
             Err(error) => {
                 tracing::debug!(address = ?stream.peer_address(), %error, "not a peer");

@@ -204,7 +204,7 @@ pub struct BufferPool {
 /// Size of a new buffer, in bytes.
 const BUFFER_BYTES: usize = 4 << 10;
 /// Largest buffer that is kept, in bytes.
-const BUFFER_KEPT_BYTES: usize = 256 << 10;
+pub(super) const BUFFER_KEPT_BYTES: usize = 256 << 10;
 /// Number of buffers that are kept: as many as connections are likely to be flushed in one turn.
 const BUFFERS_KEPT: usize = 256;
 /// What they may hold together, in bytes.
@@ -242,8 +242,10 @@ impl BufferPool {
         let bytes = buffer.capacity();
         buffer.clear();
         if (1..=BUFFER_KEPT_BYTES).contains(&bytes) {
-            if self.buffers.len() < BUFFERS_KEPT && self.buffers_bytes + bytes <= BUFFERS_KEPT_BYTES
-            {
+            // One backlog would otherwise leave no room for the buffers of all other connections.
+            let spared_bytes = if bytes > BUFFER_BYTES { BUFFERS_KEPT * BUFFER_BYTES } else { 0 };
+            let has_room = self.buffers_bytes + bytes + spared_bytes <= BUFFERS_KEPT_BYTES;
+            if self.buffers.len() < BUFFERS_KEPT && has_room {
                 self.buffers_bytes += bytes;
                 self.buffers.push(buffer);
             }

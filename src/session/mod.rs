@@ -4,9 +4,9 @@
 //! The core loop owns the socket. It calls [`Session::receive`] with what it has read and keeps
 //! what was not consumed, hands the batch of requests to the engine, calls [`Session::reply`] for
 //! each reply, and sends [`Session::output`] at the end of a turn, or a little later if
-//! [`Session::may_output_wait`]. The first byte tells the protocol: 0x80 is memcached's binary
-//! protocol, 0x16 a TLS handshake (which ends the connection: where there is TLS, sessions do not
-//! get to see it), anything else RESP.
+//! [`Session::may_output_wait`]. The first byte tells the protocol: 0x80 and 0x08 are memcached's
+//! binary protocol, 0x16 a TLS handshake (which ends the connection: where there is TLS, sessions
+//! do not get to see it), anything else RESP.
 //!
 //! A request that takes several steps stays in the input until its outcome is known; see
 //! [`errand`]. Transactions, and messages that wait for writes, do not (`pipelined`), nor do
@@ -32,7 +32,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use proto::memcached::server_time;
+use proto::memcached::{FLEXIBLE_REQUEST_MAGIC, REQUEST_MAGIC, server_time};
 use shards::contract::Durability;
 use shards::ids::Nanos;
 use shards::reply::{Replies, Reply};
@@ -50,10 +50,14 @@ use binary::BinaryState;
 use clients::ClientDirectory;
 use resp::RespState;
 
-/// The first byte of every request in memcached's binary protocol.
-pub const BINARY_REQUEST_MAGIC: u8 = 0x80;
 /// Encoded bytes in the batch above which no more requests are added before it is handed over.
 const BATCH_BYTES_MAX: usize = 64 << 20;
+
+/// Whether a request that begins so is of memcached's binary protocol, with frame extras or
+/// without.
+pub fn is_binary(first: u8) -> bool {
+    matches!(first, REQUEST_MAGIC | FLEXIBLE_REQUEST_MAGIC)
+}
 
 /// The protocol of a connection.
 #[derive(Debug)]
@@ -121,7 +125,7 @@ impl Session {
             let needs_password = context.facts.passwords.are_required();
             self.protocol = match input.first() {
                 None => return Received { consumed: 0, needed: 1 },
-                Some(&BINARY_REQUEST_MAGIC) => {
+                Some(&first) if is_binary(first) => {
                     Protocol::Binary(Box::new(BinaryState::new(needs_password)))
                 }
                 Some(&TLS_HANDSHAKE) => {
@@ -230,6 +234,12 @@ impl Session {
     /// The number that the next request gets, as `sequence` of its tokens.
     pub fn next_sequence(&self) -> u32 {
         self.connection.replies.next_sequence()
+    }
+
+    /// Whether a request with a lower number than `sequence` has not been answered.
+    pub fn owes_reply_before(&self, sequence: u32) -> bool {
+        let behind = self.next_sequence().wrapping_sub(sequence);
+        self.connection.replies.slots_len() > behind as usize
     }
 
     /// The client will send no more: what it has sent is answered, then the connection closes.

@@ -710,10 +710,13 @@ impl ReplyQueue {
     }
 
     fn emit_parts(&mut self, slot: &Slot, buffers: &mut BufferPool) {
-        let output = self.output.end(buffers, 0);
         let is_array = slot.aggregate == Aggregate::Array && slot.failure.is_none();
+        let parts = self.parts.iter().take(if is_array { slot.parts as usize } else { 0 });
+        let length = parts.map(|part| part.encoded.length as usize).sum();
+        let output = self.output.end(buffers, length);
         if is_array {
             slot.context.render_array_header(slot.parts as usize, output);
+            output.reserve(length);
         } else {
             let held = self.held.get(slot.held);
             let status = slot.failure.unwrap_or(Status::Ok);

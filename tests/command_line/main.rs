@@ -294,4 +294,5 @@ fn a_node_that_is_not_there_is_a_failure_and_not_a_panic() {
     assert!(text(&output.stderr).contains("127.0.0.1:1"), "{}", text(&output.stderr));
     let version = run(&["version"]);
     assert!(text(&version.stdout).starts_with("coracle "), "{}", text(&version.stdout));
+    assert!(text(&version.stdout).contains("\nlinks: version "), "{}", text(&version.stdout));
 }

@@ -59,10 +59,10 @@ pub const SEGMENT_BYTES: u64 = 16 << 20;
 
 /// The version of the format described above and of what it holds: the log entries of `entry`, and
 /// snapshots. A node does not start from a log of another version, and leaves it as it is.
-const FORMAT_VERSION: u32 = 7;
+pub const FORMAT_VERSION: u32 = 7;
 /// From this one on they are read as well: they know fewer operations, and before 6 no transaction
 /// beside other commands in an entry.
-const OLDEST_FORMAT_VERSION: u32 = 3;
+pub const OLDEST_FORMAT_VERSION: u32 = 3;
 const FRAME_MAGIC: u32 = u32::from_le_bytes(*b"CRFR");
 /// Bytes of a frame before its payload.
 const FRAME_HEADER_BYTES: usize = 32;

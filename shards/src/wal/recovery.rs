@@ -45,8 +45,12 @@ pub enum ReadError {
     #[error("the log is that of core {} of node {}, or of another cluster", .0.core, .0.node)]
     Foreign(LogIdentity),
     /// Another version of the program wrote it.
-    #[error("the log has format {0}, and this version of the program reads format {1} only")]
-    OtherFormat(u32, u32),
+    #[error(
+        "the log has format {0}, and this program reads formats {oldest} to {newest}",
+        oldest = super::OLDEST_FORMAT_VERSION,
+        newest = super::FORMAT_VERSION
+    )]
+    OtherFormat(u32),
     /// Something that was durable is there no more.
     #[error("the log is damaged: {0}")]
     Damaged(String),
@@ -286,7 +290,7 @@ fn read_frame<'a>(
             return damaged(format!("segment {} holds an unknown record", segment.number));
         };
         if let Record::OtherFormat(version) = record {
-            return Err(ReadError::OtherFormat(version, super::FORMAT_VERSION));
+            return Err(ReadError::OtherFormat(version));
         }
         if let Record::Segment(found) = record {
             if found != identity {

@@ -394,3 +394,13 @@ fn what_is_no_frame_ends_its_connection_on_either_lane() {
         assert_eq!(pair.links(), links);
     }
 }
+
+#[test]
+fn a_node_of_another_version_is_told_this_ones() {
+    let pair = Pair::playing(1);
+    let mut stream = connect(pair.real.cores[0].peer);
+    let version = proto::peer::VERSION - 1;
+    stream.write_all(&[&b"CRCL"[..], &version.to_le_bytes()].concat()).expect("written");
+    assert_eq!(refusal(&mut stream), Some(PeerError::Version(version).to_string()));
+    expect_closed(&mut stream);
+}

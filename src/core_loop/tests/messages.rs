@@ -76,3 +76,33 @@ fn who_publishes_by_a_script_is_held_back_as_others_are() {
         });
     }
 }
+
+#[test]
+fn who_has_published_once_is_not_held_back_for_as_long_as_he_asks_for_keys() {
+    on_an_executor(move || async move {
+        // Without a leader the GET stays in flight.
+        let shared = Plan { nodes: 2, ..Plan::single() }.assemble().shared;
+        let (id, mut far) = open_by_hand(&shared);
+        far.write_all(b"PUBLISH c m\r\nPING\r\n").expect("sent");
+        let take = |commands| {
+            wait_until("it is taken", || {
+                shared.read_client(id);
+                shared.state.borrow().session_counters.commands == commands
+            });
+        };
+        take(2);
+        far.write_all(b"GET k\r\n").expect("sent");
+        take(3);
+        wait_until("the message is out", || {
+            let mut state = shared.state.borrow_mut();
+            state.turn(&mut FollowUps::default());
+            state.clients.get(id).is_some_and(|client| client.replies_to_come() == 1)
+        });
+        shared.read_client(id);
+        {
+            let state = &mut *shared.state.borrow_mut();
+            state.pubsub.exchange.begin(state.now.monotonic, 9 << 20, Vec::new());
+        }
+        assert_eq!(shared.read_client(id), Next::Readable);
+    });
+}

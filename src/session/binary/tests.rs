@@ -32,6 +32,16 @@ fn raw(opcode: u8, key: u16, extras: u8, body: u32) -> Vec<u8> {
 }
 
 #[test]
+fn a_connection_may_begin_with_a_request_that_has_frame_extras() {
+    let mut harness = Harness::new(PortKind::AnyCore);
+    let mut bytes = encoded(&[Request::new(get(b"key"), 1)]);
+    // The two bytes that have the length of a key say that of frame extras, none, and of the key.
+    bytes[0] = proto::memcached::FLEXIBLE_REQUEST_MAGIC;
+    harness.send(&bytes);
+    assert!(harness.responses().iter().map(|answer| answer.opaque).eq([1]));
+}
+
+#[test]
 fn every_opcode_is_answered_and_the_next_request_as_well() {
     for opcode in 0..=u8::MAX {
         for (key, extras) in [(0, 0), (1, 0), (1, 4), (1, 8), (1, 20), (0, 4), (300, 255)] {

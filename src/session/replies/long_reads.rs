@@ -405,10 +405,10 @@ impl ReplyQueue {
     /// Asks for what a read needs next, if it is its turn.
     fn read_on(&mut self, index: usize, requests: &mut RequestBatch) {
         let read = &mut self.long_reads[index];
+        // Messages may fill the output while a value is gathered, which must not keep its place.
+        let has_room = read.place.is_some() || self.output.len() < OUTPUT_HIGH_WATER_BYTES;
         match read.progress {
-            Progress::Gathering
-                if read.sequence == self.head && self.output.len() < OUTPUT_HIGH_WATER_BYTES =>
-            {
+            Progress::Gathering if read.sequence == self.head && has_room => {
                 if read.place.is_some() {
                     return self.ask_for_parts(index, requests);
                 }

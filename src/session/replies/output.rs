@@ -6,21 +6,26 @@
 //! Buffers come from the core's pool and go back when they are sent. Invariant: each of `earlier`
 //! has something to be sent.
 
+use std::collections::VecDeque;
+
+use shards::command::LONG_BYTES_MIN;
 use shards::headroom::HeadroomBuffer;
 
-use crate::session::context::BufferPool;
+use crate::session::context::{BUFFER_KEPT_BYTES, BufferPool};
 
 /// Bytes that were sent already and may stay at the front of a buffer before the rest is moved.
 const SENT_BYTES_KEPT: usize = 256 << 10;
-/// Behind so many bytes replies go to another buffer. One that grew on would be copied whenever it
-/// did, and none of its memory would be free before all is sent.
-const BUFFER_FULL_BYTES: usize = 8 << 20;
+/// Room that a reply is taken to need besides its value, and one whose length is not known before.
+const FRAMING_BYTES: usize = 1 << 10;
+const UNKNOWN_BYTES: usize = 32 << 10;
 
 /// See the module's description.
 #[derive(Debug, Default)]
 pub(super) struct Output {
     /// Complete buffers that are sent before `last`.
-    earlier: Vec<HeadroomBuffer>,
+    earlier: VecDeque<HeadroomBuffer>,
+    /// What they have to send.
+    earlier_bytes: usize,
     /// What replies are appended to.
     last: HeadroomBuffer,
     /// Of the unsent bytes, how many at the front have been through [`finish`](Self::finish).
@@ -28,15 +33,32 @@ pub(super) struct Output {
 }
 
 impl Output {
-    /// The end of the output, with a buffer for about `length` bytes more if it has none.
+    /// The end of the output, with a buffer for about `length` bytes more if it has none, or a full
+    /// one: if that grew on it would be copied whenever it did, and be too large for the pool.
     pub fn end(&mut self, buffers: &mut BufferPool, length: usize) -> &mut Vec<u8> {
-        if self.last.buffer_mut().len() >= BUFFER_FULL_BYTES {
-            self.earlier.push(std::mem::take(&mut self.last));
+        let used = self.last.buffer_mut().len();
+        let needed = || if length == 0 { UNKNOWN_BYTES } else { length + FRAMING_BYTES };
+        if used >= LONG_BYTES_MIN && used + needed() > BUFFER_KEPT_BYTES {
+            self.begin_next(buffers, length);
         }
         if self.last.capacity() == 0 {
             self.last = buffers.take_for(length).into();
         }
         self.last()
+    }
+
+    /// Goes on in another buffer, which is likely to be filled as well.
+    #[cold]
+    fn begin_next(&mut self, buffers: &mut BufferPool, length: usize) {
+        let mut next = buffers.take_for(length);
+        next.reserve_exact(BUFFER_KEPT_BYTES);
+        let full = std::mem::replace(&mut self.last, next.into());
+        self.queue(full);
+    }
+
+    fn queue(&mut self, buffer: HeadroomBuffer) {
+        self.earlier_bytes += buffer.len();
+        self.earlier.push_back(buffer);
     }
 
     /// What [`end`](Self::end) has returned last.
@@ -47,25 +69,26 @@ impl Output {
     /// Adds a whole buffer, which is not empty.
     pub fn add(&mut self, buffer: HeadroomBuffer) {
         if !self.last.is_empty() {
-            self.earlier.push(std::mem::take(&mut self.last));
+            let last = std::mem::take(&mut self.last);
+            self.queue(last);
         }
-        self.earlier.push(buffer);
+        self.queue(buffer);
     }
 
     /// What is to be sent next.
     pub fn ready(&self) -> &[u8] {
-        self.earlier.first().unwrap_or(&self.last)
+        self.earlier.front().unwrap_or(&self.last)
     }
 
     /// Drops the first `count` bytes of what is [`ready`](Self::ready).
     pub fn consume(&mut self, count: usize, buffers: &mut BufferPool) {
         self.finished = self.finished.saturating_sub(count);
         let is_last = self.earlier.is_empty();
-        let first = self.earlier.first_mut().unwrap_or(&mut self.last);
+        self.earlier_bytes -= if is_last { 0 } else { count };
+        let first = self.earlier.front_mut().unwrap_or(&mut self.last);
         first.skip(count);
         if first.is_empty() {
-            let first =
-                if is_last { std::mem::take(&mut self.last) } else { self.earlier.remove(0) };
+            let first = self.earlier.pop_front().unwrap_or_else(|| std::mem::take(&mut self.last));
             buffers.give(first.into_buffer());
         } else if is_last {
             first.give_up_room(SENT_BYTES_KEPT);
@@ -89,14 +112,13 @@ impl Output {
     /// Gives memory back if there is nothing to send.
     pub fn trim(&mut self) {
         if self.earlier.is_empty() {
-            self.earlier = Vec::new();
+            self.earlier = VecDeque::new();
         }
     }
 
     /// Bytes that are not sent.
     pub fn len(&self) -> usize {
-        let earlier: usize = self.earlier.iter().map(|buffer| buffer.len()).sum();
-        earlier + self.last.len()
+        self.earlier_bytes + self.last.len()
     }
 
     /// Memory held.
@@ -104,5 +126,27 @@ impl Output {
     pub fn capacity(&self) -> usize {
         let earlier: usize = self.earlier.iter().map(HeadroomBuffer::capacity).sum();
         earlier + self.earlier.capacity() * size_of::<HeadroomBuffer>() + self.last.capacity()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_replies_fill_buffers_that_the_pool_takes_back() {
+        let (mut output, mut buffers) = (Output::default(), BufferPool::default());
+        let replies = || (0..250).map(|number| [number; 8_192]);
+        replies().for_each(|reply| output.end(&mut buffers, reply.len()).extend(reply));
+        assert!(output.earlier.iter().all(|buffer| buffer.capacity() <= BUFFER_KEPT_BYTES));
+        let mut sent = Vec::new();
+        while output.len() > 0 {
+            assert_eq!(sent.len() + output.len(), 250 * 8_192);
+            let count = output.ready().len().min(50_000);
+            sent.extend_from_slice(&output.ready()[..count]);
+            output.consume(count, &mut buffers);
+        }
+        assert!(sent.into_iter().eq(replies().flatten()));
+        assert!(output.ready().is_empty() && output.earlier.is_empty());
     }
 }

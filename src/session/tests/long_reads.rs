@@ -423,3 +423,21 @@ fn a_read_that_was_taken_along_starts_over_by_itself_and_keeps_no_place_meanwhil
     output.extend(settle(&mut rig));
     assert!(output.ends_with(&[bulk(&old), bulk(&new)].concat()));
 }
+
+#[test]
+fn a_listener_that_takes_no_messages_keeps_no_place_for_its_long_read() {
+    let core_reads = Rc::new(CoreReads::default());
+    let mut rig = Rig::sharing(PortKind::AnyCore, core_reads.clone());
+    rig.facts.value_bytes_max = 16 << 20;
+    let value = pattern(8 << 20, 1);
+    rig.request(&[b"SET", b"k", &value]);
+    rig.feed(&request(&[b"GET", b"k"]));
+    rig.answer();
+    assert_eq!(core_reads.places_taken(), 1);
+    rig.session.connection.replies.push(&mut rig.buffers, |out| out.resize(2 << 20, 0));
+    while !rig.requests.is_empty() {
+        rig.answer();
+    }
+    assert_eq!(core_reads.places_taken(), 0);
+    assert!(rig.output().ends_with(&bulk(&value)));
+}
