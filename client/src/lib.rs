@@ -33,7 +33,7 @@ pub use client::{Client, Options, Routing};
 pub use cluster_map::{ClusterMap, MapError, SERVERS_MAX, ServerIndex};
 pub use command::{Command, Condition, Reply, SetOptions, Value};
 pub use error::{Class, Error};
-pub use map_source::fetch_map;
+pub use map_source::{check_read_from, fetch_map};
 pub use picker::{Picker, ReadFrom};
 pub use wire::{
     ASKING, Answer, CLUSTER_SLOTS, DecodeError, Decoded, EncodeError, Protocol, READONLY,

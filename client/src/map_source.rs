@@ -69,6 +69,24 @@ fn fetch_map_with(
     Err(last)
 }
 
+/// Sees whether a server that speaks RESP lets `read_from` answer reads. Connections do not wait
+/// for that answer: their reads go to leaders where it does not.
+///
+/// # Errors
+/// [`Error::Refused`] if it does not; others if it could not be asked.
+pub fn check_read_from(
+    address: &Address,
+    access: &Access,
+    read_from: ReadFrom,
+    deadline: Instant,
+) -> Result<(), Error> {
+    let Some(greeting) = read_from.greeting() else { return Ok(()) };
+    let reply = converse(address, access, &[greeting], Patience { deadline, clock: Instant::now })?;
+    let Some(text) = reply.strip_prefix(b"-") else { return Ok(()) };
+    let text = String::from_utf8_lossy(text.trim_ascii_end()).into_owned();
+    Err(Error::Refused { class: Class::NotDone, text })
+}
+
 /// Asks one server.
 fn fetch_map_from(
     address: &Address,

@@ -146,7 +146,8 @@ pub struct Cli {
     /// Part of the writes that carry a time to live.
     #[arg(long, value_name = "0..1", requires = "ttl")]
     pub ttl_share: Option<f64>,
-    /// The time to live, in seconds. Without --ttl-share all writes carry it.
+    /// The time to live, in seconds. Without --ttl-share all writes carry it, but for those of
+    /// --prefill.
     #[arg(long, value_name = "SECONDS")]
     pub ttl: Option<u32>,
     /// Write every key once before the run.
@@ -174,12 +175,12 @@ pub struct Cli {
     #[arg(long, value_name = "GOAL[,..]", value_delimiter = ',',
           conflicts_with_all = ["shape", "requests", "hdr", "over_time"])]
     pub slo: Vec<Goal>,
-    /// Most trials of a search.
-    #[arg(long, value_name = "N", default_value_t = 24, requires = "slo")]
-    pub trials: u32,
-    /// How close the rate found is to one that misses a goal, as a part of it.
-    #[arg(long, value_name = "0..1", default_value_t = 0.05, requires = "slo")]
-    pub precision: f64,
+    /// Most trials of a search. [default: 24]
+    #[arg(long, value_name = "N", requires = "slo")]
+    pub trials: Option<u32>,
+    /// How close the rate found is to one that misses a goal, as a part of it. [default: 0.05]
+    #[arg(long, value_name = "0..1", requires = "slo")]
+    pub precision: Option<f64>,
     /// Kill a process (SIGKILL) at a time from the start of the measured part, and tell shards
     /// apart (--shards). May be given several times.
     #[arg(long, value_name = "TIME:PID", conflicts_with = "slo")]
@@ -329,9 +330,7 @@ impl Cli {
         if shape.is_none() && arrivals == Arrivals::Poisson {
             return Err("arrivals: only an open loop has them; give --rate or --shape".into());
         }
-        if self.shards && mode != Mode::RespCluster {
-            return Err("shards: only with --protocol resp-cluster".into());
-        }
+        self.check_companions()?;
         let trace = self.trace.as_deref().map(|path| self.read_trace(path)).transpose()?;
         let trial = searches.then_some(TRIAL_DEFAULT);
         let length = shape.as_ref().and_then(Shape::length).or(trial);
@@ -388,6 +387,25 @@ impl Cli {
         Ok(options)
     }
 
+    /// Refuses flags that would have no effect. clap does not insist on a required flag that
+    /// conflicts with another one that is given.
+    fn check_companions(&self) -> Result<(), String> {
+        let (searches, replays) = (!self.slo.is_empty(), self.trace.is_some());
+        let is_cluster = self.protocol == ProtocolName::RespCluster;
+        let lonely = [
+            (self.shards && !is_cluster, "shards: only with --protocol resp-cluster"),
+            (self.trials.is_some() && !searches, "trials: only with --slo"),
+            (self.precision.is_some() && !searches, "precision: only with --slo"),
+            (self.trace_speed.is_some() && !replays, "trace-speed: only with --trace"),
+            (self.trace_fill && !replays, "trace-fill: only with --trace"),
+            (
+                self.trace_requests_max.is_some() && !replays,
+                "trace-requests-max: only with --trace",
+            ),
+        ];
+        lonely.iter().find(|(is_so, _)| *is_so).map_or(Ok(()), |&(_, text)| Err(text.into()))
+    }
+
     /// Reads what lets connections in.
     fn access(&self) -> Result<Access, String> {
         let password = |path: &PathBuf| {
@@ -436,8 +454,8 @@ impl Cli {
         let search = SearchOptions {
             goals: self.slo.clone(),
             start: self.rate.unwrap_or(SEARCH_START),
-            trials_max: self.trials,
-            precision: self.precision,
+            trials_max: self.trials.unwrap_or(24),
+            precision: self.precision.unwrap_or(0.05),
         };
         search.check()?;
         Ok(Some(search))
@@ -558,6 +576,8 @@ mod tests {
             ("--ycsb g", "--ycsb"),
             ("--slo p99=1ms --shape steps:1k@1s", "--shape"),
             ("--trials 3", "--slo"),
+            ("--requests 50 --trials 3", "--slo"),
+            ("--slo p99=1ms --trace-speed 2", "--trace"),
             ("--keys 1.5", "--keys"),
             ("--keys 0", "keys"),
             ("--ratio 1", "--ratio"),

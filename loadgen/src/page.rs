@@ -161,7 +161,10 @@ fn settings(out: &mut String, reports: &[Named<'_>]) {
                 setting.connections.to_string(),
                 setting.pipeline.to_string(),
                 setting.threads.to_string(),
-                format!("{:.0} %", setting.read_share * 100.0),
+                match &setting.read_from {
+                    Some(name) => format!("{:.0} % ({name})", setting.read_share * 100.0),
+                    None => format!("{:.0} %", setting.read_share * 100.0),
+                },
                 format!("{} {}", setting.keys, setting.distribution),
             ],
         );

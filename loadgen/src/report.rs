@@ -111,6 +111,9 @@ pub struct Setting {
     pub value_size: String,
     /// Part of the requests that read.
     pub read_share: f64,
+    /// Who was to answer those, unless it was leaders: "replica" or "stale".
+    #[serde(default)]
+    pub read_from: Option<String>,
     /// What the others do: "update", "insert" or "read-modify-write".
     pub writes: String,
     /// Seed.
@@ -417,6 +420,11 @@ impl Report {
                     .map_or(options.distribution.to_string(), |_| "those of a trace".into()),
                 value_size: trace.map_or(options.value_size, |trace| trace.sizes()).to_string(),
                 read_share: trace.map_or(options.read_share, |trace| trace.read_share()),
+                read_from: match options.read_from {
+                    client::ReadFrom::Leader => None,
+                    client::ReadFrom::Replica => Some("replica".into()),
+                    client::ReadFrom::Stale => Some("stale".into()),
+                },
                 writes: options.writes.name().into(),
                 seed: options.seed,
             },

@@ -12,7 +12,9 @@ use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 
-use client::{Address, Client, ClusterMap, Protocol, Routing, fetch_map};
+use client::{
+    Address, Client, ClusterMap, Protocol, ReadFrom, Routing, check_read_from, fetch_map,
+};
 use proto::slot::SLOTS;
 
 use crate::etcd::{self, Streams};
@@ -78,6 +80,7 @@ pub enum Error {
 pub fn run(options: Options, progress: &mut dyn FnMut(&Second)) -> Result<Report, Error> {
     options.check().map_err(Error::Options)?;
     let map = probe(&options)?;
+    options.addresses.iter().try_for_each(|address| probe_read_from(&options, address))?;
     let clock = Clock(Instant::now());
     let aborted = Arc::new(AtomicBool::new(false));
     let times = Arc::new(OnceLock::new());
@@ -161,13 +164,8 @@ fn probe(options: &Options) -> Result<Option<ClusterMap>, Error> {
         return Ok(None);
     };
     for address in &options.addresses {
-        let mut probe = client::Options::new(vec![address.clone()]);
-        probe.access = options.access.clone();
-        (probe.protocol, probe.routing) = (protocol, Routing::Direct);
-        (probe.deadline, probe.connect_timeout) = (PROBE_MAX, PROBE_MAX);
-        let outcome = Client::connect(probe).and_then(|mut client| client.get(b"loadgen:probe"));
-        match outcome {
-            Ok(_) => {}
+        match read_once(options, address, protocol, ReadFrom::Leader) {
+            Ok(()) => {}
             Err(error @ client::Error::NotAdmitted { .. }) => {
                 return Err(Error::Protocol(error.to_string()));
             }
@@ -191,6 +189,42 @@ fn probe(options: &Options) -> Result<Option<ClusterMap>, Error> {
         }
     }
     Ok(None)
+}
+
+fn read_once(
+    options: &Options,
+    address: &Address,
+    protocol: Protocol,
+    read_from: ReadFrom,
+) -> Result<(), client::Error> {
+    let mut probe = client::Options::new(vec![address.clone()]);
+    (probe.access, probe.read_from) = (options.access.clone(), read_from);
+    (probe.protocol, probe.routing) = (protocol, Routing::Direct);
+    (probe.deadline, probe.connect_timeout) = (PROBE_MAX, PROBE_MAX);
+    Client::connect(probe)?.get(b"loadgen:probe").map(drop)
+}
+
+/// Sees whether a server lets replicas read, if they are to. A report would otherwise be of other
+/// reads than it says, or of none.
+fn probe_read_from(options: &Options, address: &Address) -> Result<(), Error> {
+    let is_refusal = |error: &client::Error| matches!(error, client::Error::Refused { .. });
+    let refusal = match options.mode.protocol() {
+        None => None,
+        Some(_) if options.read_from == ReadFrom::Leader => None,
+        // Of a cluster not all have to be there.
+        Some(Protocol::Resp) => {
+            let deadline = Instant::now() + PROBE_MAX;
+            let checked = check_read_from(address, &options.access, options.read_from, deadline);
+            checked.err().filter(is_refusal)
+        }
+        // Who does not know frame extras cannot answer at all.
+        Some(Protocol::Binary) => {
+            let read = read_once(options, address, Protocol::Binary, options.read_from);
+            read.err().filter(|error| !is_refusal(error))
+        }
+    };
+    let Some(error) = refusal else { return Ok(()) };
+    Err(Error::Protocol(format!("{address} does not do what --read-from asks for: {error}")))
 }
 
 /// Servers in containers often name each other by hosts that only they know. Requests for them
@@ -221,7 +255,10 @@ fn share(options: &Options, index: u32) -> Share {
         } else {
             // Each connection has the same part of the rate. A thread that had more requests for
             // its connections than the others would go on when they have ended.
-            let by_connection = |connection| cut(all, connection, options.connections);
+            // It is the first connections that have a turn in the last round.
+            let count = u64::from(options.connections);
+            let by_connection =
+                |first| all / count * u64::from(first) + (all % count).min(u64::from(first));
             by_connection(connections.start)..by_connection(connections.end)
         };
         part.end - part.start
@@ -494,7 +531,7 @@ mod tests {
         let requests = |options: &Options| -> Vec<u64> {
             (0..3).map(|index| share(options, index).requests.unwrap_or(0)).collect()
         };
-        assert_eq!(requests(&options), [750, 750, 1501]);
+        assert_eq!(requests(&options), [751, 750, 1500]);
         // In a cluster a thread's rate does not follow from its connections.
         options.mode = Mode::RespCluster;
         assert_eq!(requests(&options), [1000, 1000, 1001]);

@@ -89,7 +89,9 @@ fn binary(command: Command<'_>, opaque: u32) -> Vec<u8> {
 /// that does not know it, or HELO, says nothing of the kind.
 fn hello(opaque: u32) -> Vec<u8> {
     let features = &server_time::FEATURE.to_be_bytes();
-    binary(Command::Hello { agent: b"coracle-loadgen", features }, opaque)
+    // Behind a command that it does not know, memcached 1.6 skips as many bytes too many as its key
+    // has. So the agent has no name.
+    binary(Command::Hello { agent: b"", features }, opaque)
 }
 
 /// What a connection says first: the password, and then how it wants to be served. As the first
@@ -98,11 +100,7 @@ fn greetings(options: &Options, protocol: Protocol) -> Vec<Vec<u8>> {
     let mut greetings = Vec::from_iter(options.access.greeting(protocol));
     match protocol {
         Protocol::Resp => greetings.extend(options.read_from.greeting().map(<[u8]>::to_vec)),
-        Protocol::Binary if options.server_times => {
-            greetings.push(hello(greetings.len() as u32));
-            // Memcached keeps its answer to a command that it does not know until more comes.
-            greetings.push(binary(Command::Noop, greetings.len() as u32));
-        }
+        Protocol::Binary if options.server_times => greetings.push(hello(greetings.len() as u32)),
         Protocol::Binary => {}
     }
     greetings
@@ -319,6 +317,6 @@ mod tests {
         }
         let data = b"\0me\0secret";
         assert_eq!(commands[0], Command::SaslAuth { mechanism: b"PLAIN", data });
-        assert!(matches!(commands[1..], [Command::Hello { .. }, Command::Noop]) && in_flight == 3);
+        assert!(matches!(commands[1..], [Command::Hello { agent: b"", .. }]) && in_flight == 2);
     }
 }

@@ -144,3 +144,19 @@ fn why_a_server_is_not_trusted_is_told_although_the_deadline_cuts_a_later_attemp
     let error = run(options, &mut |_| {}).expect_err("no run");
     assert!(error.to_string().contains("certificate"), "{error}");
 }
+
+#[test]
+fn a_server_that_has_no_replicas_read_is_not_measured_as_if_it_had() {
+    for knows in [false, true] {
+        let store = Store::default();
+        let server = Server::new(move |arguments| match knows && is(arguments, "READONLY") {
+            true => Act::Say(b"+OK\r\n".to_vec()),
+            false => Act::Say(store.reply(arguments)),
+        });
+        let (read_from, requests) = (client::ReadFrom::Stale, Some(100));
+        match run(Options { read_from, requests, ..options(&server, Mode::Resp) }, &mut |_| {}) {
+            Ok(report) => assert!(knows && report.render().contains("reads (stale)")),
+            Err(error) => assert!(!knows && error.to_string().contains("--read-from"), "{error}"),
+        }
+    }
+}
