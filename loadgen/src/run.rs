@@ -17,6 +17,7 @@ use client::{
 };
 use proto::slot::SLOTS;
 
+use crate::arrivals::Arrivals;
 use crate::etcd::{self, Streams};
 use crate::events::{Event, happen};
 use crate::options::{Mode, Options, Pacing};
@@ -255,10 +256,14 @@ fn share(options: &Options, index: u32) -> Share {
         } else {
             // Each connection has the same part of the rate. A thread that had more requests for
             // its connections than the others would go on when they have ended.
-            // It is the first connections that have a turn in the last round.
             let count = u64::from(options.connections);
-            let by_connection =
-                |first| all / count * u64::from(first) + (all % count).min(u64::from(first));
+            let by_connection = |first| match options.pacing {
+                // It is the first connections that have a turn in the last round.
+                Pacing::Open { arrivals: Arrivals::Constant, .. } => {
+                    all / count * u64::from(first) + (all % count).min(u64::from(first))
+                }
+                _ => cut(all, first, options.connections),
+            };
             by_connection(connections.start)..by_connection(connections.end)
         };
         part.end - part.start
@@ -531,6 +536,9 @@ mod tests {
         let requests = |options: &Options| -> Vec<u64> {
             (0..3).map(|index| share(options, index).requests.unwrap_or(0)).collect()
         };
+        assert_eq!(requests(&options), [750, 750, 1501]);
+        let shape = crate::shape::Shape::Constant(1.0);
+        options.pacing = Pacing::Open { shape, arrivals: Arrivals::Constant };
         assert_eq!(requests(&options), [751, 750, 1500]);
         // In a cluster a thread's rate does not follow from its connections.
         options.mode = Mode::RespCluster;
