@@ -138,7 +138,9 @@ mod tests {
         let (mut output, mut buffers) = (Output::default(), BufferPool::default());
         let replies = || (0..250).map(|number| [number; 8_192]);
         replies().for_each(|reply| output.end(&mut buffers, reply.len()).extend(reply));
-        assert!(output.earlier.iter().all(|buffer| buffer.capacity() <= BUFFER_KEPT_BYTES));
+        for buffer in output.earlier.iter().chain([&output.last]) {
+            assert!(buffer.capacity() <= BUFFER_KEPT_BYTES);
+        }
         let mut sent = Vec::new();
         while output.len() > 0 {
             assert_eq!(sent.len() + output.len(), 250 * 8_192);

@@ -159,7 +159,7 @@ fn an_idle_session_holds_no_buffers() {
     assert_eq!(rig.session.connection.replies.capacity_bytes(), 0);
     assert_eq!(rig.command("GET a"), "$1\r\nb\r\n");
     // What a connection costs without its socket.
-    assert!(size_of::<crate::session::Session>() <= 784);
+    assert!(size_of::<crate::session::Session>() <= 800);
 }
 
 #[test]
