@@ -46,3 +46,6 @@ pub const OUTPUT_BYTES_MAX: usize = 64 << 20;
 /// Longest connection name or library name a client may set, in bytes, so that 10,000
 /// connections cannot fill the memory with names.
 pub const CLIENT_NAME_BYTES_MAX: usize = 256;
+
+/// Cores of a node, at most. Each has a port of its own in two ranges.
+pub const CORES_MAX: u16 = 1_024;

@@ -25,6 +25,8 @@ use std::fmt;
 
 use prost::Message as _;
 
+use crate::limits::CORES_MAX;
+
 /// The generated messages. Their numbers are unchecked, so they do not leave this file.
 #[allow(missing_docs, clippy::all)]
 mod wire {
@@ -293,6 +295,11 @@ fn narrow(number: u32, what: &'static str) -> Result<u16, PeerError> {
     u16::try_from(number).map_err(|_| PeerError::Greeting(what))
 }
 
+fn cores(count: u32) -> Result<u16, PeerError> {
+    let count = u16::try_from(count).ok().filter(|count| (1..=CORES_MAX).contains(count));
+    count.ok_or(PeerError::Greeting("the number of cores is impossible"))
+}
+
 fn incarnation(number: u64) -> Result<u64, PeerError> {
     if number == 0 { Err(PeerError::Greeting("the incarnation is zero")) } else { Ok(number) }
 }
@@ -396,7 +403,7 @@ impl Hello {
         let item = Hello {
             settings: Settings::from_wire(settings)?,
             from: endpoint(hello.node, hello.core)?,
-            cores: narrow(hello.cores, "the number of cores is too large")?,
+            cores: cores(hello.cores)?,
             incarnation: incarnation(hello.incarnation)?,
             lane,
             to: endpoint(hello.to_node, hello.to_core)?,
@@ -447,7 +454,7 @@ impl HelloReply {
             Some(wire::hello_reply::Outcome::Accepted(accepted)) => {
                 HelloReply::Accepted(Acceptance {
                     endpoint: endpoint(accepted.node, accepted.core)?,
-                    cores: narrow(accepted.cores, "the number of cores is too large")?,
+                    cores: cores(accepted.cores)?,
                     incarnation: incarnation(accepted.incarnation)?,
                     proof: accepted.proof,
                 })

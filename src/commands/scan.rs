@@ -131,11 +131,9 @@ fn begin(
 /// The shard that a cursor names, or the next that is to be asked, and where to go on in it.
 fn place_of(cursor: u64, port: PortKind, cluster: &ClusterMap) -> Option<(ShardId, u64)> {
     let number = cursor >> PLACE_BITS;
-    let is_asked = |shard: &ShardId| {
-        let is_led = cluster.ownership(*shard) == Ownership::Here;
-        u64::from(shard.0) >= number && (port == PortKind::AnyCore || is_led)
-    };
-    let shard = cluster.shards().find(is_asked)?;
+    let is_asked =
+        |shard: &ShardId| port == PortKind::AnyCore || cluster.ownership(*shard) == Ownership::Here;
+    let shard = (u16::try_from(number).ok()?..cluster.shard_count()).map(ShardId).find(is_asked)?;
     let is_begun = u64::from(shard.0) == number;
     Some((shard, if is_begun { cursor & ((1 << PLACE_BITS) - 1) } else { 0 }))
 }

@@ -503,8 +503,7 @@ impl Reader<'_> {
     }
 
     fn cores(&self, machine: &Machine, shards: u16) -> Result<CorePlan, ConfigError> {
-        /// Each core has a port of its own in two ranges of the same node.
-        const CORES_MAX: u64 = 1_024;
+        const CORES_MAX: u64 = proto::limits::CORES_MAX as u64;
         #[derive(Clone, Copy, PartialEq)]
         enum Pin {
             Auto,

@@ -26,7 +26,7 @@ pub struct LogPort {
     counters: LogCounters,
     files: Option<Arc<FileCounts>>,
     /// What the engine was last told about the room on the disk.
-    told_room_bytes: u64,
+    told_room_bytes: Option<u64>,
 }
 
 impl LogPort {
@@ -46,8 +46,7 @@ impl LogPort {
         let files = self.files.as_ref()?;
         let share = files.free_bytes.load(Ordering::Relaxed) / u64::from(cores.max(1));
         let room_bytes = share.saturating_add(files.spare_bytes.load(Ordering::Relaxed));
-        let told = std::mem::replace(&mut self.told_room_bytes, room_bytes);
-        (told != room_bytes).then_some(room_bytes)
+        (self.told_room_bytes.replace(room_bytes) != Some(room_bytes)).then_some(room_bytes)
     }
 
     /// What the log has done until now. Its gauges of the worst start anew.
@@ -139,5 +138,16 @@ pub async fn write_log(shared: Rc<Shared>, mut writer: LogWriter) {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_engine_is_told_of_a_disk_that_is_full_from_the_start() {
+        let mut port = LogPort { files: Some(Arc::default()), ..LogPort::default() };
+        assert_eq!([port.room_to_tell(2), port.room_to_tell(2)], [Some(0), None]);
     }
 }

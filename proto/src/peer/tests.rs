@@ -162,7 +162,9 @@ fn fields_with_impossible_values_are_refused() {
         encode_greeting(Kind::Hello, &message, &mut bytes);
         Hello::parse(&bytes)
     };
-    let changes: [fn(&mut wire::Hello); 8] = [
+    let changes: [fn(&mut wire::Hello); 10] = [
+        |hello| hello.cores = 0,
+        |hello| hello.cores = u32::from(CORES_MAX) + 1,
         |hello| hello.settings = None,
         |hello| hello.node = 65_536,
         |hello| hello.cores = u32::MAX,
@@ -177,6 +179,10 @@ fn fields_with_impossible_values_are_refused() {
     }
     let mut bytes = Vec::new();
     encode_greeting(Kind::Reply, &wire::HelloReply { outcome: None }, &mut bytes);
+    assert!(matches!(HelloReply::parse(&bytes), Err(PeerError::Greeting(_))));
+    bytes.clear();
+    let without_cores = Acceptance { endpoint: HERE, cores: 0, incarnation: 9, proof: vec![] };
+    HelloReply::Accepted(without_cores).encode(&mut bytes);
     assert!(matches!(HelloReply::parse(&bytes), Err(PeerError::Greeting(_))));
 }
 

@@ -73,7 +73,13 @@ impl Core {
         let passed = now.monotonic.0.saturating_sub(self.scrubber.credited.0).min(tick);
         let slice = SLICE_BYTES.min(bytes_in(tick));
         let credit = self.scrubber.credit + bytes_in(passed);
+        let time_for = |bytes: u64| bytes.saturating_mul(1_000_000_000).div_ceil(rate.max(1));
         if rate == 0 || credit < slice.max(1) {
+            // The rate has fallen with the stores, and the core would not rest until it is enough.
+            if self.scrubber.due <= now.monotonic {
+                self.scrubber.due =
+                    Nanos(now.monotonic.0 + time_for(slice.saturating_sub(credit).max(1)));
+            }
             return;
         }
         self.scrubber.credited = now.monotonic;
@@ -91,14 +97,15 @@ impl Core {
             self.scrubber.next = (self.scrubber.next + 1) % self.inhabited.len();
             left = left.saturating_sub(bytes.max(VISIT_BYTES));
             if left == 0 {
+                // Otherwise a quiet core would end no more than one store in each tick.
+                is_through = slice == bytes_in(tick);
                 break;
             }
         }
         self.scrubber.credit = if is_through { 0 } else { (credit - slice).min(bytes_in(tick)) };
-        let wait = (u128::from(slice) * 1_000_000_000 / u128::from(rate)) as u64;
         self.scrubber.due = match is_through {
             true => Nanos(u64::MAX),
-            false => Nanos(now.monotonic.0 + wait),
+            false => Nanos(now.monotonic.0 + time_for(slice)),
         };
     }
 

@@ -91,7 +91,7 @@ impl Core {
             let Some(writer) = self.journal.writer() else { return };
             writer.want();
             let left_bytes = full_bytes.saturating_sub(writer.next_frame_bytes());
-            if left_bytes == 0 || !writer.takes_chunks(under_way.generation) {
+            if left_bytes == 0 || !writer.takes_chunks(under_way.shard, under_way.generation) {
                 return;
             }
             self.add_chunk(under_way, left_bytes);
@@ -291,6 +291,21 @@ mod tests {
         (0..10).for_each(|_| _ = alone.write(0));
         alone.write_until(8 * KEYS, FEW);
         assert!(alone.log_bytes() <= 4 * ALL_BYTES, "{} bytes", alone.log_bytes());
+    }
+
+    #[test]
+    fn checkpoints_of_very_many_empty_stores_do_not_all_begin_at_once() {
+        let mut alone = Alone::new(2_048);
+        alone.shards = 1;
+        let (mut begun_max, mut longest) = (0, 0);
+        while alone.next_key < 8 * KEYS {
+            alone.write(FEW);
+            alone.core.begin_checkpoints(&mut Vec::new());
+            begun_max = begun_max.max(alone.core.journal.checkpoints.len());
+            longest = longest.max(alone.log_bytes());
+        }
+        assert!((1..=1_000).contains(&begun_max), "{begun_max} at once");
+        assert!(longest <= 4 * ALL_BYTES, "{longest} bytes");
     }
 
     #[test]

@@ -248,10 +248,12 @@ impl Journal {
             .then(|| (next.holder.shard, next.pace(begun_bytes + unwritten_bytes)))
     }
 
-    /// What the stores held whose checkpoints have begun for this purpose.
+    /// What the stores held whose checkpoints have begun for this purpose. Empty ones count too, or
+    /// thousands would begin in one turn, and each look at all others.
     fn begun_bytes(&self, purpose: SnapshotUse) -> u64 {
+        const STORE_BYTES_MIN: u64 = 4 << 10;
         let begun = self.checkpoints.iter().filter(|begun| begun.purpose == purpose);
-        begun.map(|begun| begun.store_bytes).sum()
+        begun.map(|begun| begun.store_bytes.max(STORE_BYTES_MIN)).sum()
     }
 
     /// Whether the disk has no more room than checkpoints may need.

@@ -6,6 +6,9 @@
 //! A store is held twice while its snapshot arrives. Senders do not know of each other, and on a
 //! node with many cores nearly each shard has one of its own. So a core refuses the beginning of a
 //! snapshot while it would hold more than a third of its stores twice; raft-rs asks again.
+//!
+//! raft-rs asks only with heartbeats. So the place of a snapshot that has arrived is offered to the
+//! next shard at once: a node with many shards would otherwise get ten or twenty in a second.
 
 use super::Core;
 use super::frames::{self, SnapshotAck, SnapshotChunk};
@@ -13,7 +16,7 @@ use super::homes::{Home, Member};
 use super::replica::{Replica, SnapshotUse};
 use super::transfers::{Ended, Finished};
 use crate::contract::Lane;
-use crate::ids::{Address, ShardId};
+use crate::ids::{Address, NodeId, ShardId};
 use crate::store::{SnapshotProgress, Store};
 
 /// A core holds one part in so many of its stores twice, or one store,
@@ -43,9 +46,10 @@ impl Core {
     fn has_memory_for(&self, shard: ShardId) -> bool {
         let bytes = |shard: ShardId| self.store(shard).map_or(0, Store::bytes);
         let others: u64 = self.transfers.ahead_of(shard).map(bytes).sum();
-        let all: u64 = self.inhabited.iter().copied().map(bytes).sum();
+        let doubled = others + bytes(shard);
         others.min(bytes(shard)) == 0
-            || others + bytes(shard) <= DOUBLED_BYTES.max(all / DOUBLED_PARTS)
+            || doubled <= DOUBLED_BYTES
+            || doubled <= self.store_bytes() / DOUBLED_PARTS
     }
 
     /// Goes on with snapshots that have arrived whole, and gives those that are done to replicas.
@@ -59,6 +63,7 @@ impl Core {
                     replica.receive_snapshot(from.node, message, &mut arrived)
                 });
             arrived.into_iter().for_each(|unused| self.transfers.remains.add(unused.store));
+            self.transfers.replaced.extend(is_taken.then_some(shard));
             let ack = if is_taken { ack } else { SnapshotAck::refusing(ack.transfer) };
             self.acknowledge(from, shard, ack);
         }
@@ -76,10 +81,11 @@ impl Core {
         if !self.transfers.remains.is_empty() {
             return self.transfers.remains.free_some();
         }
-        for place in 0..self.inhabited.len() {
-            if self.replica_mut(self.inhabited[place]).is_some_and(Replica::free_former_store) {
+        while let Some(&shard) = self.transfers.replaced.first() {
+            if self.replica_mut(shard).is_some_and(Replica::free_former_store) {
                 return;
             }
+            self.transfers.replaced.remove(&shard);
         }
     }
 
@@ -88,6 +94,7 @@ impl Core {
             if let Some(replica) = self.replica_mut(shard) {
                 replica.hear_of(from.node);
             }
+            self.transfers.hear_of(shard, from);
         } else if let Some(ended) = self.transfers.acknowledge(self.clock, from, shard, ack) {
             self.end_transfer(ended);
         }
@@ -102,6 +109,17 @@ impl Core {
         }
     }
 
+    /// Once per tick. Who has sent a store with very many keys would take the time that it needs to
+    /// be finished for a stall, and send it again.
+    pub(super) fn tick_transfers(&mut self) {
+        for ended in self.transfers.tick() {
+            self.end_transfer(ended);
+        }
+        for (shard, from) in self.transfers.finishing().collect::<Vec<_>>() {
+            self.acknowledge(from, shard, SnapshotAck::INSTALLING);
+        }
+    }
+
     pub(super) fn end_transfer(&mut self, ended: Ended) {
         if let Some(replica) = self.replica_mut(ended.shard) {
             if ended.is_reading {
@@ -110,6 +128,36 @@ impl Core {
             replica.report_snapshot(ended.to, ended.is_done);
         }
         self.mark_dirty(ended.shard);
+        if ended.is_done {
+            self.offer_place(ended.to.node());
+        }
+    }
+
+    /// Has the next shard ask for a snapshot, of those that owe one and may send it. Where several
+    /// nodes wait, the `last` that has got one comes last.
+    fn offer_place(&mut self, last: NodeId) {
+        let count = if self.transfers.has_room() { self.inhabited.len() } else { 0 };
+        let first = self.transfers.next_offer;
+        let waiting = |place: usize| {
+            let shard = self.inhabited[place];
+            let Some(Some(Home { member: Member::Replica(replica), .. })) =
+                self.homes.get(usize::from(shard.0))
+            else {
+                return None;
+            };
+            let welcome = replica.owed_snapshots().filter(|member| {
+                self.transfers.is_welcome(shard, self.outbox.home(shard, member.node()))
+            });
+            Some((place, welcome.min_by_key(|member| (member.node() == last, member.0))?))
+        };
+        let mut places = (first..first + count).map(|place| place % count);
+        let Some((place, member)) = places.find_map(waiting) else { return };
+        self.transfers.next_offer = place + 1;
+        let shard = self.inhabited[place];
+        if let Some(replica) = self.replica_mut(shard) {
+            replica.offer_snapshot(member);
+        }
+        self.mark_dirty(shard);
     }
 
     /// An office has ended. Its snapshot would be ignored, and its receiver does not refuse it if

@@ -73,9 +73,7 @@ impl Core {
         }
         visited.clear();
         self.shards_of_turn = visited;
-        for ended in self.transfers.tick() {
-            self.end_transfer(ended);
-        }
+        self.tick_transfers();
         let store_bytes = self.store_bytes();
         self.spare_log_bytes = SpareLogBytes::of(store_bytes, log_bytes);
         self.limit_arrears(arrears_bytes, store_bytes, outputs);

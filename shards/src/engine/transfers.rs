@@ -6,11 +6,10 @@
 //! link ends the transfer, and raft-rs tries again. A store is finished in several turns, and so it
 //! is given up, unless it makes no sense: ten million keys take as long as an election timeout.
 //!
-//! A core sends two long snapshots at a time, or many short ones; raft-rs asks for further ones
-//! with each heartbeat. The two go to different cores: a receiver holds each beside the store that
-//! it will replace, and the sooner one has arrived, the less was written meanwhile. Shards take
-//! turns with long ones: one that is written too fast to be caught up with asks for the next at the
-//! end of each, and would be the first every time.
+//! A core sends two long snapshots at a time, or many short ones. The two go to different cores: a
+//! receiver holds each beside the store that it will replace, and the sooner one has arrived, the
+//! less was written meanwhile. Shards take turns with long ones: one that is written too fast to be
+//! caught up with asks for the next at the end of each, and would be the first every time.
 //!
 //! A receiver may refuse to begin, for minutes. Every attempt would cost a window of bytes, and one
 //! in sixty a pass over the whole store. So whoever was turned away *knocks* before the next, with
@@ -145,6 +144,10 @@ pub struct Transfers {
     has_to_pump: bool,
     /// What came in vain, and the stores of replicas that have begun anew.
     pub remains: Remains,
+    /// The shards whose store was replaced, and may not be freed yet.
+    pub replaced: BTreeSet<ShardId>,
+    /// Where among the shards of the core the search goes on for who is offered a free place.
+    pub next_offer: usize,
     /// Memory for a chunk.
     scratch: Vec<u8>,
 }
@@ -162,6 +165,8 @@ impl Transfers {
             line: Vec::new(),
             has_to_pump: false,
             remains: Remains::default(),
+            replaced: BTreeSet::new(),
+            next_offer: 0,
             scratch: Vec::new(),
         }
     }
@@ -198,6 +203,11 @@ impl Transfers {
     pub fn may_start(&self, shard: ShardId, to: Address) -> bool {
         let is_served = self.rounds.get(&to).is_some_and(|round| round.served.contains(&shard));
         !is_served && self.has_room_for(to)
+    }
+
+    /// Whether it may, and need not knock.
+    pub fn is_welcome(&self, shard: ShardId, to: Address) -> bool {
+        self.may_start(shard, to) && !self.turned_away.contains(&(shard, to))
     }
 
     fn has_room_for(&self, to: Address) -> bool {
@@ -332,10 +342,21 @@ impl Transfers {
         self.outgoing.remove(place).map(|transfer| transfer.ended(is_done))
     }
 
+    /// A receiver says that it works on a snapshot of the shard.
+    pub fn hear_of(&mut self, shard: ShardId, from: Address) {
+        for transfer in &mut self.outgoing {
+            if transfer.is_read && (transfer.shard, transfer.address) == (shard, from) {
+                transfer.idle_ticks = 0;
+            }
+        }
+    }
+
     /// Counts a tick; returns transfers that are given up because nothing moves.
     pub fn tick(&mut self) -> Vec<Ended> {
         // A sender says nothing when it gives up, and may never send another.
-        self.incoming.values_mut().for_each(|incoming| incoming.idle_ticks += 1);
+        for incoming in self.incoming.values_mut() {
+            incoming.idle_ticks += u32::from(incoming.raft.is_none());
+        }
         self.discard(|_, incoming| {
             incoming.idle_ticks
                 >= if incoming.transfer == KNOCK { KEPT_TICKS } else { 2 * STALL_TICKS }
@@ -414,6 +435,12 @@ impl Transfers {
     #[inline]
     pub fn has_to_finish(&self) -> bool {
         self.incoming.values().any(|incoming| incoming.raft.is_some())
+    }
+
+    /// Whose those are, and from whom.
+    pub fn finishing(&self) -> impl Iterator<Item = (ShardId, Address)> {
+        let whole = self.incoming.iter().filter(|(_, incoming)| incoming.raft.is_some());
+        whole.map(|(&shard, incoming)| (shard, incoming.from))
     }
 
     /// Whether the next turn has something to do at once.
@@ -610,6 +637,21 @@ mod tests {
         }
         assert_eq!(digest_of(transfers.finish_some().pop()), Some(store.digest()));
         assert!(!transfers.has_to_finish());
+    }
+
+    #[test]
+    fn a_store_that_takes_long_to_be_finished_is_given_up_at_neither_end() {
+        let (store, mut receiver) = sent(&config(), 10, 1);
+        let (mut sender, here) = (Transfers::new(7), Address { node: NodeId(1), ..SENDER });
+        sender.start(ShardId(0), ReplicaId(1), here, Vec::new(), Vec::new(), 10);
+        sender.outgoing[0].is_read = true;
+        for _ in 0..3 * STALL_TICKS {
+            receiver.tick();
+            assert!(receiver.finishing().eq([(ShardId(0), SENDER)]));
+            sender.hear_of(ShardId(0), here);
+            assert_eq!(sender.tick(), []);
+        }
+        assert_eq!(digest_of(receiver.finish_some().pop()), Some(store.digest()));
     }
 
     #[test]

@@ -52,6 +52,9 @@ const ELEMENT_BYTES_PER_UNIT: u64 = 128;
 /// second. Every follower has as much to do with it as the leader has: so each leader proposes them
 /// less often, the more replicas there are.
 const REMOVAL_INTERVAL: Nanos = Nanos(4_000_000);
+/// Removals that it stands for, and what an entry counts for however few it evicts.
+const INTERVAL_REMOVALS: u64 = 512;
+const ENTRY_REMOVALS_MIN: u64 = 32;
 /// Bytes of values that a turn hands out whole to reads, twice what a connection is owed as a rule,
 const READ_BYTES_PER_TURN: usize = 128 << 20;
 /// and to writes, which have run by then.
@@ -91,6 +94,8 @@ pub struct Work {
     greedy: Option<ShardId>,
     /// Shards that have more to remove.
     removals: VecDeque<ShardId>,
+    /// The last that was allowed to go on.
+    removing: Option<ShardId>,
     /// When the next of them may go on.
     next_removal: Nanos,
     /// How long after that it is another's turn.
@@ -114,6 +119,7 @@ impl Work {
             was_used_up: false,
             greedy: None,
             removals: VecDeque::new(),
+            removing: None,
             next_removal: Nanos(0),
             removal_interval: Nanos(REMOVAL_INTERVAL.0 * replicas as u64),
         }
@@ -262,7 +268,18 @@ impl Work {
         }
         let shard = self.removals.pop_front()?;
         self.next_removal = Nanos(now.0 + self.removal_interval.0);
+        self.removing = Some(shard);
         Some(shard)
+    }
+
+    /// A shard has come down to its limit with so many removals. The time that it has not needed is
+    /// the next one's: thousands that are each a little above theirs would take minutes. What has
+    /// expired is in no hurry, and to haste would only make more entries that remove less.
+    pub fn end_eviction(&mut self, shard: ShardId, removals: u64) {
+        if self.removing.take_if(|removing| *removing == shard).is_some() {
+            let unused = INTERVAL_REMOVALS.saturating_sub(removals.max(ENTRY_REMOVALS_MIN));
+            self.next_removal.0 -= self.removal_interval.0 * unused / INTERVAL_REMOVALS;
+        }
     }
 
     /// When a turn is due for what was left over, if anything was.

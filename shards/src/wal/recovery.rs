@@ -513,7 +513,7 @@ impl RecoveredReplica {
         Ok(())
     }
 
-    /// Writes everything of the replica into a fresh log; `pump` carries out what has gathered.
+    /// Writes everything of the replica into a fresh log; `pump` is called when a write may be.
     pub(super) fn write<E>(
         &mut self,
         shard: ShardId,

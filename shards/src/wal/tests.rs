@@ -420,6 +420,29 @@ fn a_log_that_is_written_anew_holds_the_same_and_nothing_else() {
 }
 
 #[test]
+fn small_stores_share_the_writes_of_a_log_that_is_written_anew() {
+    let replica = || RecoveredReplica {
+        record: ReplicaRecord { id: ReplicaId(11), stage: Stage::Member(formation()) },
+        hard_state: HardState { term: 7, vote: 12, commit: 9 },
+        applied: (Index(9), Term(7)),
+        conf_state: ConfState { voters: vec![11, 12, 13], ..ConfState::default() },
+        entries: Vec::new(),
+        store: Box::new(crate::store::Store::new(crate::store::StoreSettings::of(&config()))),
+        is_damaged: false,
+    };
+    let mut replicas = (0..3_000).map(|shard| (ShardId(shard), replica())).collect();
+    let (mut files, mut writes) = (Files::default(), 0);
+    let written = rewrite(IDENTITY, SEGMENT, &mut replicas, &mut |operation| {
+        files.write(&operation, usize::MAX);
+        writes += 1;
+        Ok::<(), ()>(())
+    });
+    assert!(written.is_ok() && (3..30).contains(&writes), "{writes} writes");
+    let found = files.read().expect("a sound log").replicas;
+    assert_eq!(found.values().filter(|found| found.applied.0 == Index(9)).count(), 3_000);
+}
+
+#[test]
 fn a_vote_outlives_the_log_that_a_replacement_releases() {
     let mut writer = Writer::resume(IDENTITY, SEGMENT, &Recovered::default());
     let mut files = Files::default();
@@ -501,7 +524,7 @@ fn a_checkpoint_that_fills_a_frame_does_not_end_before_its_vote_and_its_entries(
         writer.replica(other, &member());
         writer.entries(other, opaque(&vec![0; (1 << 20) - left_bytes]));
         let generation = writer.begin_checkpoint(shard, &head, opaque(b"acknowledged"));
-        if writer.takes_chunks(generation) {
+        if writer.takes_chunks(shard, generation) {
             writer.checkpoint_chunk(shard, generation, |out| store.snapshot(out));
             writer.end_checkpoint(shard, generation);
         }

@@ -12,7 +12,7 @@
 //! Invariants: one write is under way at most; frames are written in the order of their sequences;
 //! a frame that has begun to be written is never touched again.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use raft::eraftpb::{ConfState, HardState};
 
@@ -61,7 +61,6 @@ pub struct CheckpointHead {
 /// A checkpoint that is not durable yet.
 #[derive(Debug)]
 struct Checkpoint {
-    shard: ShardId,
     generation: u64,
     /// The frame with its beginning, and the segment of that frame once it is known.
     begins: (BatchNumber, Option<u64>),
@@ -92,8 +91,8 @@ pub struct Writer {
     /// The first segment that each shard needs.
     starts: BTreeMap<ShardId, u64>,
     /// Shards whose first record is in a frame that is not written yet.
-    unplaced: Vec<ShardId>,
-    checkpoints: Vec<Checkpoint>,
+    unplaced: BTreeSet<ShardId>,
+    checkpoints: BTreeMap<ShardId, Checkpoint>,
     next_generation: u64,
     /// The segments that were not released: their numbers, and the bytes of all before them.
     segments: VecDeque<(u64, u64)>,
@@ -127,8 +126,8 @@ impl Writer {
             next_operation: 1,
             is_unsealed: false,
             starts: recovered.starts.clone(),
-            unplaced: Vec::new(),
-            checkpoints: Vec::new(),
+            unplaced: BTreeSet::new(),
+            checkpoints: BTreeMap::new(),
             next_generation: recovered.next_generation,
             segments,
             end_bytes,
@@ -147,8 +146,8 @@ impl Writer {
 
     /// The open batch: records go here.
     fn open(&mut self, shard: ShardId) -> &mut Vec<u8> {
-        if !self.starts.contains_key(&shard) && !self.unplaced.contains(&shard) {
-            self.unplaced.push(shard);
+        if !self.starts.contains_key(&shard) {
+            self.unplaced.insert(shard);
         }
         let is_full = self.batches.back().is_none_or(|batch| batch.len() >= FRAME_BYTES_MAX);
         if is_full {
@@ -237,17 +236,16 @@ impl Writer {
             conf_state: head.conf_state.clone(),
         };
         record::push_checkpoint_begin(self.open(shard), shard, &begin);
-        self.checkpoints.retain(|checkpoint| checkpoint.shard != shard);
         self.may_release = true;
         let begins = (self.batch(), None);
-        self.checkpoints.push(Checkpoint { shard, generation, begins, ends: None });
+        self.checkpoints.insert(shard, Checkpoint { generation, begins, ends: None });
         generation
     }
 
     /// Whether the next frame may hold chunks of a checkpoint: its beginning is there, or before.
-    pub fn takes_chunks(&self, generation: u64) -> bool {
-        let mut later = self.checkpoints.iter().filter(|known| known.begins.0 > self.first);
-        !later.any(|known| known.generation == generation)
+    pub fn takes_chunks(&self, shard: ShardId, generation: u64) -> bool {
+        let known = self.checkpoints.get(&shard).filter(|known| known.generation == generation);
+        known.is_none_or(|known| known.begins.0 <= self.first)
     }
 
     /// Adds a chunk of the store's snapshot, which `fill` appends, to the next frame. That must
@@ -268,16 +266,17 @@ impl Writer {
     }
 
     fn note_end(&mut self, shard: ShardId, generation: u64, batch: BatchNumber) {
-        for checkpoint in &mut self.checkpoints {
-            if (checkpoint.shard, checkpoint.generation) == (shard, generation) {
-                checkpoint.ends = Some(batch);
-            }
+        let known = self.checkpoints.get_mut(&shard);
+        if let Some(checkpoint) = known.filter(|known| known.generation == generation) {
+            checkpoint.ends = Some(batch);
         }
     }
 
     /// Gives an unfinished checkpoint of `shard` up.
     pub fn abandon_checkpoint(&mut self, shard: ShardId, generation: u64) {
-        self.checkpoints.retain(|known| (known.shard, known.generation) != (shard, generation));
+        if self.checkpoints.get(&shard).is_some_and(|known| known.generation == generation) {
+            self.checkpoints.remove(&shard);
+        }
         self.may_release = true;
     }
 
@@ -353,13 +352,13 @@ impl Writer {
         }
         self.is_unsealed = bytes.len() > FRAME_HEADER_BYTES;
         self.place(&mut bytes);
-        for checkpoint in &mut self.checkpoints {
+        for checkpoint in self.checkpoints.values_mut() {
             if checkpoint.begins.0 == batch {
                 checkpoint.begins.1 = Some(self.segment);
             }
         }
         self.may_release |= !self.unplaced.is_empty();
-        for shard in self.unplaced.drain(..) {
+        while let Some(shard) = self.unplaced.pop_first() {
             self.starts.entry(shard).or_insert(self.segment);
         }
         let offset = self.offset;
@@ -398,10 +397,10 @@ impl Writer {
         };
         assert_eq!(expected, id, "disk operations must complete in order");
         let mut complete = Vec::new();
-        self.checkpoints.retain(|checkpoint| {
+        self.checkpoints.retain(|&shard, checkpoint| {
             let is_complete = checkpoint.ends.is_some_and(|end| end <= batch);
             if let (true, Some(segment)) = (is_complete, checkpoint.begins.1) {
-                complete.push((checkpoint.shard, segment));
+                complete.push((shard, segment));
             }
             !is_complete
         });
@@ -424,7 +423,7 @@ impl Writer {
         if !std::mem::take(&mut self.may_release) {
             return None;
         }
-        let unfinished = self.checkpoints.iter().filter_map(|checkpoint| checkpoint.begins.1);
+        let unfinished = self.checkpoints.values().filter_map(|checkpoint| checkpoint.begins.1);
         let before = self.starts.values().copied().chain(unfinished).min()?.min(self.segment);
         let count = self.segments.len();
         while self.segments.front().is_some_and(|(number, _)| *number < before) {
@@ -446,7 +445,7 @@ impl Writer {
     /// Bytes of the segments from the first that `shard` needs on. `None` if the log has nothing of
     /// it, or if a checkpoint is about to change that.
     pub fn reach_bytes(&self, shard: ShardId) -> Option<u64> {
-        if self.checkpoints.iter().any(|known| known.shard == shard) {
+        if self.checkpoints.contains_key(&shard) {
             return None;
         }
         let start = *self.starts.get(&shard)?;
@@ -456,14 +455,13 @@ impl Writer {
 
     /// Forgets what the log holds of `shard`, except for `record`, which is added anew.
     pub fn restate(&mut self, shard: ShardId, record: &ReplicaRecord) {
-        self.checkpoints.retain(|checkpoint| checkpoint.shard != shard);
         self.may_release = true;
         self.replica(shard, record);
         let generation = self.next_generation;
         self.next_generation += 1;
         let batch = self.batch();
         let begins = (batch, None);
-        self.checkpoints.push(Checkpoint { shard, generation, begins, ends: Some(batch) });
+        self.checkpoints.insert(shard, Checkpoint { generation, begins, ends: Some(batch) });
     }
 }
 
@@ -493,7 +491,7 @@ pub fn rewrite<E>(
     carry_out: &mut dyn FnMut(DiskOperation) -> Result<(), E>,
 ) -> Result<(), E> {
     let mut writer = Writer::resume(identity, segment_bytes, &Recovered::default());
-    let mut pump = |writer: &mut Writer| {
+    let mut write = |writer: &mut Writer| {
         writer.want();
         while let Some(operation) = writer.next_write() {
             let DiskOperation::Write { id, .. } = operation else { continue };
@@ -502,9 +500,17 @@ pub fn rewrite<E>(
         }
         Ok(())
     };
+    // Each write is a sync, which thousands of small stores have to share. What waits is within one
+    // frame, so that no chunk comes before the beginning of its checkpoint.
+    let mut pump = |writer: &mut Writer| match writer.unwritten_bytes() >= FRAME_BYTES_MAX / 4 {
+        true => write(writer),
+        false => Ok(()),
+    };
     for (&shard, replica) in replicas.iter_mut() {
         replica.write(shard, &mut writer, &mut pump)?;
     }
-    // A log without records still says whose it is; and its end is sealed.
-    pump(&mut writer)
+    // A log without records still says whose it is.
+    write(&mut writer)?;
+    // This seals its end.
+    write(&mut writer)
 }

@@ -166,6 +166,21 @@ fn a_node_that_needs_snapshots_of_all_shards_does_not_hold_them_all_twice() {
     }
 }
 
+#[test]
+fn snapshots_of_many_shards_follow_each_other_without_waiting_for_heartbeats() {
+    const SHARDS: u16 = 48;
+    let mut play = Play::with(Options { shards: SHARDS, ..quiet() }, 2 * u64::from(SHARDS));
+    play.stage.world.crash(NodeId(3), Loss::Everything);
+    play.write(Load::Rate(0), 2 * SECOND);
+    play.stage.world.network.bytes_per_second = None;
+    play.stage.world.boot(NodeId(3));
+    wait_until(&mut play, |stage| stage.world.checkers.restores >= 1);
+    let began = play.stage.world.now;
+    wait_until(&mut play, |stage| stage.world.checkers.restores >= u64::from(SHARDS));
+    let taken_ms = (play.stage.world.now - began) / MILLI;
+    assert!(taken_ms <= 500, "{taken_ms} ms");
+}
+
 /// Each shard has a sender of its own there.
 #[test]
 fn a_node_with_many_cores_holds_a_third_of_its_shards_twice_at_most() {

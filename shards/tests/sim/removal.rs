@@ -101,3 +101,32 @@ fn a_lowered_limit_is_reached_in_small_steps_on_every_replica() {
     }
     check_steps(&mut stage, KEYS / 9, SECOND);
 }
+
+#[test]
+fn many_shards_that_are_each_a_little_above_a_lowered_limit_soon_reach_it() {
+    const MANY: u16 = 450;
+    let options = Options { shards: MANY, ..quiet() };
+    let mut stage = Stage::settled_with_skew(options, &[]).expect("node 1 leads");
+    stage.pass(2 * SECOND).expect("no violation");
+    let mut send_to_all = |key: &[u8], operation| {
+        let (mut batch, command) = (RequestBatch::default(), Command { key, operation });
+        let token = Token { connection: NOBODY, sequence: 0, part: 0 };
+        (0..MANY).for_each(|shard| batch.push(ShardId(shard), token, false, &command));
+        stage.world.mail(at(1), None, Mail::Requests(batch));
+        stage.pass(20 * MILLI).expect("no violation");
+    };
+    let (value, condition, expiry) = (&[7; 1_000][..], SetCondition::Always, Expiry::Never);
+    for key in 0..20 {
+        send_to_all(
+            &[key],
+            Operation::Set { value, flags: 0, condition, expiry, return_old: false },
+        );
+    }
+    send_to_all(b"", Operation::Limit { bytes_max: Some(10_000), eviction: None });
+    let is_reached = |stage: &Stage| {
+        let core = &stage.world.seat(at(1)).expect("it lives").core;
+        let mut all = (0..MANY).map(|shard| core.status(ShardId(shard)).expect("a replica"));
+        all.all(|status| status.evicted > 0 && status.bytes <= 10_000)
+    };
+    assert_eq!(stage.pass_until(500 * MILLI, is_reached), Ok(true));
+}

@@ -92,7 +92,7 @@ impl Replica {
     fn apply_next(&mut self, now: Now, courier: &mut Courier<'_>) -> Result<(), String> {
         let index = Index(self.applied.0.0 + 1);
         self.held_keys.release();
-        let removed = self.store.expired() + self.store.evicted();
+        let (expired, evicted) = (self.store.expired(), self.store.evicted());
         let (handled, answered) = (self.store.handled_bytes(), courier.work.element_units());
         let found = self.log.clone().with_entry(index, |entry| {
             self.backlog.pop(entry.data.len());
@@ -114,7 +114,11 @@ impl Replica {
         self.applied = (index, term);
         self.log.set_applied(index, term);
         self.note_applied(courier);
-        let removed = self.store.expired() + self.store.evicted() - removed;
+        let evicted = self.store.evicted() - evicted;
+        let removed = self.store.expired() - expired + evicted;
+        if evicted > 0 && !self.removal_wanted {
+            courier.work.end_eviction(self.shard, removed);
+        }
         let handled = self.store.handled_bytes() - handled;
         let answered = courier.work.element_units() - answered;
         courier.work.spend(removed + answered, data_len + handled as usize);

@@ -1,12 +1,12 @@
 //! What others may see of a replica: its role, its members, and the bytes of a snapshot.
 
-use raft::StateRole;
+use raft::{ProgressState, StateRole};
 
 use super::Replica;
 use super::office::ABSENT_TICKS_MIN;
 use crate::contract::{ReplicaStatus, Role};
 use crate::engine::held::Held;
-use crate::ids::{Formation, Index, Nanos, ReplicaId, Term};
+use crate::ids::{Formation, Index, Nanos, ReplicaId, Term, Version};
 use crate::raft_log::{EntryRef, RaftLog};
 use crate::reader::Reader;
 use crate::store::{SnapshotProgress, Store};
@@ -226,6 +226,24 @@ impl Replica {
         matched < self.log.base() || self.log.bytes_between(matched, committed) > NEAR_BYTES_MAX
     }
 
+    /// The members that wait for a snapshot which could begin now.
+    pub fn owed_snapshots(&self) -> impl Iterator<Item = ReplicaId> {
+        let members = (self.leads() && !self.is_snapshotting()).then(|| self.raw.raft.prs().iter());
+        let owed = members.into_iter().flatten().filter(|(_, progress)| {
+            progress.state == ProgressState::Probe
+                && progress.recent_active
+                && progress.next_idx <= self.log.base().0
+        });
+        owed.map(|(&id, _)| ReplicaId(id))
+    }
+
+    /// Lets raft-rs send one of them that, as it would with the next answer to a heartbeat.
+    pub fn offer_snapshot(&mut self, member: ReplicaId) {
+        self.allow_snapshots(true);
+        self.raw.raft.mut_prs().get_mut(member.0).into_iter().for_each(raft::Progress::resume);
+        self.raw.raft.send_append(member.0);
+    }
+
     /// Whether a follower has said anything lately.
     pub(super) fn is_heard(&self, id: u64) -> bool {
         self.rank_of(id).is_some_and(|rank| self.silent_ticks[rank] < ABSENT_TICKS_MIN)
@@ -250,7 +268,7 @@ impl SnapshotOpening {
         self.bytes.extend_from_slice(&bytes[..bytes.len().min(OPENING_BYTES_MAX)]);
         let mut reader = Reader(&self.bytes);
         let (Some(epoch), Some(count)) = (reader.u64(), reader.u64()) else { return Some(&[]) };
-        if count == 0 || count > MEMBERS_MAX {
+        if count == 0 || count > MEMBERS_MAX || epoch > Version::EPOCH_MAX {
             return None;
         }
         let members = (0..count).map(|_| reader.u64().map(ReplicaId)).collect::<Option<Vec<_>>>();
@@ -291,8 +309,10 @@ mod tests {
     }
 
     #[test]
-    fn an_opening_that_announces_too_many_members_is_refused() {
-        let mut opening = SnapshotOpening::default();
-        assert_eq!(opening.feed(&[255; 16]), None);
+    fn an_opening_with_too_many_members_or_an_epoch_that_no_version_can_tell_is_refused() {
+        for words in [[1, MEMBERS_MAX + 1], [Version::EPOCH_MAX + 1, 1]] {
+            let bytes = words.map(u64::to_le_bytes).concat();
+            assert_eq!(SnapshotOpening::default().feed(&bytes), None, "{words:?}");
+        }
     }
 }

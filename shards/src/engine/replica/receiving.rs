@@ -6,9 +6,11 @@
 //!
 //! Invariant: a message that is refused changes nothing.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use raft::StateRole;
-use raft::eraftpb::{Message, MessageType};
+use raft::eraftpb::{ConfState, Message, MessageType};
 
 use super::{Replica, Staged};
 use crate::defect::{self, Defect};
@@ -129,6 +131,24 @@ impl Replica {
         }
     }
 
+    /// Whether a snapshot has a position that an honest log comes to, and members that raft-rs can
+    /// make a group of.
+    fn is_fit_snapshot(&self, message: &Message) -> bool {
+        let (metadata, log) = (message.get_snapshot().get_metadata(), &self.raw.raft.raft_log);
+        let is_position = metadata.index < Version::INDEX_MAX
+            && (1..=message.term).contains(&metadata.term)
+            && (metadata.index != log.committed || log.match_term(metadata.index, metadata.term));
+        let members @ ConfState { voters, learners, .. } = metadata.get_conf_state();
+        let ids: BTreeSet<_> = voters.iter().chain(learners).collect();
+        is_position
+            && !voters.is_empty()
+            && ids.len() == voters.len() + learners.len()
+            && !ids.contains(&raft::INVALID_ID)
+            && members.voters_outgoing.is_empty()
+            && members.learners_next.is_empty()
+            && !members.auto_leave
+    }
+
     /// Takes a snapshot that has arrived whole, with its Raft message. Says whether it was meant
     /// for this replica. It is left in `arrived` if it is of no use.
     pub fn receive_snapshot(
@@ -141,9 +161,8 @@ impl Replica {
             && ReplicaId(message.from).node() == from
             && message.msg_type() == MessageType::MsgSnapshot;
         let index = Index(message.get_snapshot().get_metadata().index);
-        // No honest log comes to such an index, and no version could tell it.
-        let is_beyond = index.0 >= Version::INDEX_MAX;
-        if self.stopped.is_some() || self.has_forgotten() || !is_ours || is_beyond {
+        let is_fit = is_ours && self.is_fit_snapshot(&message);
+        if self.stopped.is_some() || self.has_forgotten() || !is_fit {
             return false;
         }
         let _ = self.raw.step(message);

@@ -363,6 +363,32 @@ fn no_change_of_members_from_before_a_snapshot_is_applied_behind_it() {
     assert!(replica.raw.raft.prs().conf().voters().contains(id(3).0));
 }
 
+#[test]
+fn a_snapshot_that_no_honest_leader_sends_is_refused() {
+    let changes: [fn(&mut raft::eraftpb::SnapshotMetadata); 9] = [
+        |metadata| metadata.term = 0,
+        |metadata| metadata.term = 3,
+        |metadata| (metadata.index, metadata.term) = (1, 2),
+        |metadata| metadata.mut_conf_state().voters.clear(),
+        |metadata| metadata.mut_conf_state().voters.push(0),
+        |metadata| metadata.mut_conf_state().voters.push(id(1).0),
+        |metadata| metadata.mut_conf_state().voters_outgoing.push(id(1).0),
+        |metadata| metadata.mut_conf_state().learners_next.push(id(3).0),
+        |metadata| metadata.mut_conf_state().auto_leave = true,
+    ];
+    for (number, change) in changes.into_iter().enumerate() {
+        let (mut replica, mut snapshot) = (member(), message(MessageType::MsgSnapshot, 2));
+        let metadata = snapshot.mut_snapshot().mut_metadata();
+        (metadata.index, metadata.term) = (10, 1);
+        metadata.mut_conf_state().voters.push(id(2).0);
+        metadata.mut_conf_state().learners.push(id(1).0);
+        let honest = snapshot.clone();
+        change(snapshot.mut_snapshot().mut_metadata());
+        assert!(!replica.receive_snapshot(NodeId(2), snapshot, &mut None), "change {number}");
+        assert!(replica.receive_snapshot(NodeId(2), honest, &mut None));
+    }
+}
+
 /// A follower of node 2 whose log is written when a test says so.
 struct Follower {
     replica: Replica,
