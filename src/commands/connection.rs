@@ -2,10 +2,9 @@
 
 use proto::limits::CLIENT_NAME_BYTES_MAX;
 use proto::resp::request::Arguments;
-use proto::resp::{Version, encode, parse_integer};
+use proto::resp::{REDIS_VERSION, Version, encode, parse_integer};
 use shards::request::ReadFrom;
 
-use crate::commands::server_info::REDIS_VERSION;
 use crate::commands::{Execution, errors, pubsub, shown};
 use crate::session::resp::{NextCommand, ReplyMode};
 

@@ -6,16 +6,14 @@
 
 use std::fmt::Write;
 
-use proto::resp::encode;
 use proto::resp::request::Arguments;
+use proto::resp::{REDIS_VERSION, encode};
 use shards::contract::Durability;
 
 use crate::cluster_map::Ownership;
 use crate::commands::Execution;
 use crate::session::SessionContext;
 
-/// The version of Redis whose behaviour clients may expect.
-pub const REDIS_VERSION: &str = "7.2.0";
 /// Our own version.
 pub const CORACLE_VERSION: &str = env!("CARGO_PKG_VERSION");
 

@@ -1,22 +1,25 @@
 //! Lua for EVAL: one machine per core, and what scripts may do in it.
 //!
-//! Scripts are those of Redis: Lua 5.1, `KEYS`, `ARGV`, `redis.call` and its kin, `cjson`. What
-//! their commands come to is the business of who runs them (`commands/scripts.rs`); here is what
-//! lies between bytes and Lua.
+//! Scripts are those of Redis: Lua 5.1, `KEYS`, `ARGV`, `redis.call` and its kin, and the libraries
+//! `cjson`, `cmsgpack`, `struct` and `bit`. What their commands come to is the business of who runs
+//! them (`commands/scripts.rs`); here is what lies between bytes and Lua.
 //!
 //! A script keeps the core from everybody else while it runs, so it has a [`budget`] of time, and
 //! all of them together have one of memory. They run in a world that they cannot change
 //! (`prelude.lua`): nothing is left behind for the next one.
 //!
-//! What it does not do: `bit`, `struct` and `cmsgpack`, RESP3 within scripts, functions (FCALL).
+//! What it does not do: RESP3 within scripts, functions (FCALL).
 
 mod alarm;
+mod bits;
 mod budget;
 mod calls;
+mod decoding;
+mod formats;
 pub mod header;
-mod json;
 pub mod library;
 mod memory;
+mod records;
 pub mod time_limits;
 mod values;
 
@@ -27,8 +30,8 @@ use ahash::AHashMap;
 use mlua::chunk::ChunkMode;
 use mlua::state::{GcIncParams, GcMode};
 use mlua::{Function, Lua, LuaOptions, LuaString, StdLib, Table, Value};
-use proto::resp::Version;
 use proto::resp::request::Arguments;
+use proto::resp::{REDIS_VERSION, Version};
 
 use alarm::Alarm;
 use budget::Budget;
@@ -37,6 +40,8 @@ use memory::MEMORY_BYTES_MAX;
 use time_limits::TimeLimits;
 use values::{Fields, Writer};
 
+/// Values that a function of a library returns at most: Lua has no room for more.
+const RESULTS_MAX: usize = 8_000;
 /// With more than this the garbage of a script is collected when it has ended: Lua would wait until
 /// there is twice as much, which might never fit.
 const MEMORY_BYTES_KEPT: usize = 8 << 20;
@@ -179,21 +184,13 @@ impl Machine {
         let pause = GcIncParams::default().pause(COLLECTION_PAUSE_PERCENT);
         lua.gc_set_mode(GcMode::Incremental(pause));
         lua.set_named_registry_value("ballast", lua.create_string(vec![0; BALLAST_BYTES])?)?;
-        let cjson = lua.create_table()?;
         let budget = Budget::default();
-        let timed = budget.clone();
-        let encode = move |lua: &Lua, value: Value| {
-            let mut json = Writer::new(Version::Resp2, &timed);
-            json.json(&value)?;
-            lua.create_string(json.into_bytes())
-        };
-        let timed = budget.clone();
-        let decode = move |lua: &Lua, text: LuaString| json::decode(lua, &text.as_bytes(), &timed);
-        cjson.set("encode", lua.create_function(encode)?)?;
-        cjson.set("decode", lua.create_function(decode)?)?;
-        cjson.set("null", Value::NULL)?;
         let host = lua.create_table()?;
-        host.set("cjson", cjson)?;
+        host.set("bit", bits::library(&lua, &budget)?)?;
+        host.set("cjson", formats::json(&lua, &budget)?)?;
+        host.set("cmsgpack", formats::message_pack(&lua, &budget)?)?;
+        host.set("struct", records::library(&lua, &budget)?)?;
+        host.set("redis_version", REDIS_VERSION)?;
         let sha1hex = |_: &Lua, text: LuaString| Ok(digest_of(&text.as_bytes()).to_string());
         host.set("sha1hex", lua.create_function(sha1hex)?)?;
         let admit_search = |_: &Lua, search: (LuaString, LuaString, bool, LuaString)| {

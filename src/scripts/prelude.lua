@@ -55,7 +55,7 @@ end
 
 local insert = table.insert
 function table.insert(list, ...)
-  -- Of what scripts have, it alone adds to a table without asking its metatable.
+  -- Like `rawset`, it adds to a table without asking its metatable.
   if is_sealed[list] then error(READ_ONLY, 2) end
   if select("#", ...) > 1 then
     -- What is beyond 31 bits, or no number, would be taken for a negative one.
@@ -63,6 +63,11 @@ function table.insert(list, ...)
     if not (place < 2 ^ 31 and #list - place <= LENGTH_MAX) then error(TOO_LONG, 0) end
   end
   return insert(list, ...)
+end
+
+local function rawset_unless_sealed(list, key, value)
+  if is_sealed[list] then error(READ_ONLY, 2) end
+  return rawset(list, key, value)
 end
 
 -- Lua's own calls the handler where the error arises. For the end of the time that is within the
@@ -160,6 +165,10 @@ local redis = {
   log = nothing, LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
   set_repl = nothing, REPL_ALL = 3, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_NONE = 0,
 }
+redis.REDIS_VERSION, redis.REDIS_VERSION_NUM = host.redis_version, 0
+for part in string.gmatch(host.redis_version, "%d+") do
+  redis.REDIS_VERSION_NUM = 256 * redis.REDIS_VERSION_NUM + part
+end
 function redis.pcall(...) return (invoke(...)) end
 function redis.call(...)
   local outcome, is_error = invoke(...)
@@ -179,7 +188,8 @@ local base = {
   getmetatable = getmetatable, tonumber = tonumber, tostring = tostring, type = type,
   pcall = pcall_with_text, unpack = unpack_within, xpcall = xpcall, _VERSION = _VERSION,
   math = sealed(math), string = sealed(string), table = sealed(table), cjson = sealed(host.cjson),
-  redis = sealed(redis),
+  bit = sealed(host.bit), cmsgpack = sealed(host.cmsgpack), struct = sealed(host.struct),
+  rawset = rawset_unless_sealed, redis = sealed(redis),
 }
 base.server = base.redis
 

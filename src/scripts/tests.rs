@@ -349,6 +349,8 @@ fn nothing_is_left_behind_for_the_next_script() {
         "table.insert(redis, 7, 'left')",
         "setmetatable(string, {})",
         "rawset(string, 'upper', nil)",
+        "rawset(redis, 'call', 1)",
+        "bit.band = nil",
         "setfenv(1, {})",
         "loadstring('x = 1')()",
         "os.exit()",
@@ -404,5 +406,94 @@ fn more_scripts_than_a_core_keeps_compiled_still_run() {
     for number in 0..COMPILED_MAX + 10 {
         let reply = run(&mut scripts, &format!("return {number}"));
         assert_eq!(reply, Ok(format!(":{number} ")));
+    }
+}
+
+/// What a script's expression comes to, as text; strings in hexadecimal digits.
+fn shown(scripts: &mut Scripts, expression: &str) -> String {
+    let text = format!(
+        "local function digits(byte) return ('%02x'):format(byte:byte()) end \
+         local all = {{{expression}}} \
+         for place, one in pairs(all) do \
+           all[place] = type(one) == 'string' and one:gsub('.', digits) or tostring(one) end \
+         return {{ok = table.concat(all, ' ')}}"
+    );
+    run(scripts, &text).unwrap_or_else(|error| error).trim_matches(['+', ' ']).to_owned()
+}
+
+#[test]
+fn the_libraries_of_redis_make_the_same_bytes_and_numbers() {
+    let mut scripts = unhurried();
+    for (expression, values) in [
+        ("bit.band(255, 0x1f0, '0x3c'), bit.bor(1, 2), bit.bxor(3, 1), bit.bnot(0)", "48 3 2 -1"),
+        ("bit.tobit(2 ^ 32 + 5), bit.lshift(1, 63), bit.rshift(-1, 28)", "5 -2147483648 15"),
+        ("bit.arshift(-256, 4), bit.rol(2 ^ 31, 1), bit.bswap(1)", "-16 1 16777216"),
+        ("bit.tohex(0xabc, -2) == 'BC', bit.tohex(-1, -2 ^ 31) == 'FFFFFFFF'", "true true"),
+        ("struct.pack('dLc0', 1, 2, 'ab')", "000000000000f03f02000000000000006162"),
+        ("struct.unpack('dLc0', struct.pack('dLc0', 1.5, 2, 'ab'))", "1.5 6162 19"),
+        ("struct.pack('>hI3xs', -2, 7, 'a'), struct.size('!bdbh')", "fffe000007006100 20"),
+        ("struct.unpack('>i2Bs', 'x\\255\\254\\255a\\0', 2)", "-2 255 61 7"),
+        ("cmsgpack.pack(1, -33, 300, 0.5, 'a', {}, nil)", "01d0dfcd012cca3f000000a16190c0"),
+        ("cmsgpack.pack({1, {a = true}}, {[2] = 1})", "920181a161c3810201"),
+        (
+            "cmsgpack.unpack(cmsgpack.pack(0.1, '\\255', false, 2 ^ 40))",
+            "0.1 ff false 1099511627776",
+        ),
+        ("cmsgpack.unpack(cmsgpack.pack({a = {7, 8}})).a[2]", "8"),
+        ("cmsgpack.unpack_one('\\1\\2\\3', 1)", "2 2"),
+        ("cmsgpack.unpack_limit('\\1\\2\\3', 5, 1)", "-1 2 3"),
+        ("rawset({}, 1, 5)[1], redis.REDIS_VERSION_NUM", "5 459264"),
+    ] {
+        assert_eq!(shown(&mut scripts, expression), values, "{expression}");
+    }
+}
+
+#[test]
+fn what_the_libraries_cannot_do_is_an_error_of_the_script() {
+    let mut scripts = unhurried();
+    let many = "local t, s = {}, ('x'):rep(1e6) for i = 1, 100 do t[i] = s end return";
+    for (text, part) in [
+        ("return bit.band({})", "bad argument"),
+        ("return struct.pack('c3', 'a')", "string too short"),
+        ("return struct.pack('i33', 1)", "up to 32 bytes"),
+        ("return struct.pack('!0i', 1)", "power of 2"),
+        ("return struct.size('c99999999999')", "too large"),
+        ("return struct.pack(('x'):rep(1e6))", "too long"),
+        (&format!("{many} struct.pack(('s'):rep(100), unpack(t))"), "too long"),
+        ("return struct.unpack('Lc0', ('\\255'):rep(9))", "previous size"),
+        ("return struct.unpack('Bc0', '\\9a')", "too short"),
+        ("return struct.unpack('s', 'a')", "too short"),
+        ("return struct.unpack('!i', 'a', 2 ^ 62)", "too short"),
+        ("return struct.unpack(('c'):rep(9e3), ('a'):rep(9e3))", ""),
+        (&format!("{many} cmsgpack.pack(t)"), "too much"),
+        ("local t = {} for i = 1, 9 do t[i] = t end return cmsgpack.pack(t)", "too much"),
+        ("return cmsgpack.unpack('\\129\\192\\1')", "nil or NaN"),
+        ("return cmsgpack.unpack('\\129\\202\\127\\192\\0\\0\\1')", "nil or NaN"),
+        ("return cmsgpack.unpack(('\\145'):rep(1e5))", "depth"),
+        ("return cmsgpack.unpack('\\219\\255\\255\\255\\255')", ""),
+        ("return cmsgpack.unpack('\\221\\255\\255\\255\\255')", ""),
+        ("return cmsgpack.unpack(('\\1'):rep(1e5))", "too many results"),
+        ("return cmsgpack.unpack(('\\144'):rep(1e5))", ""),
+        ("return #cmsgpack.unpack('\\221\\0\\16\\0\\0' .. ('\\144'):rep(2 ^ 20))", "memory"),
+        ("return cmsgpack.unpack_one('a', 2)", "beyond"),
+    ] {
+        let error = run(&mut scripts, text).expect_err(text);
+        assert!(error.contains(part), "{text}: {error}");
+        assert_eq!(run(&mut scripts, "return 1").as_deref(), Ok(":1 "), "after {text}");
+    }
+}
+
+#[test]
+fn as_many_arguments_as_lua_has_room_for_end_no_more_than_their_script() {
+    let mut scripts = unhurried();
+    for count in 7_960..8_000 {
+        let all =
+            format!("local t = {{}} for i = 1, {count} do t[i] = {{{{{{'a'}}, a = {{}}}}}} end");
+        drop(run(&mut scripts, &format!("{all} return cmsgpack.pack(unpack(t))")));
+        drop(run(&mut scripts, &format!("cmsgpack.unpack(('\\145\\144'):rep({count}))")));
+        let all = format!("local t = {{}} for i = 1, {count} do t[i] = 'a' end");
+        drop(run(&mut scripts, &format!("{all} return struct.pack(('s'):rep(#t), unpack(t))")));
+        drop(run(&mut scripts, &format!("{all} return redis.call('words', unpack(t))")));
+        assert_eq!(run(&mut scripts, "return 1").as_deref(), Ok(":1 "), "after {count}");
     }
 }

@@ -1,21 +1,24 @@
-//! Values between RESP, JSON and Lua.
+//! Values between RESP, JSON, MessagePack and Lua.
 //!
 //! A table may stand in itself, or a thousand times in others, so that what a script holds in a few
 //! bytes can be endless when it is written out. So there is a limit to how much may be written.
 
-use std::io::Write as _;
+use std::io::{self, Write as _};
 
 use mlua::{Lua, LuaString, Table, Value};
 use proto::resp::reply::{Kind, Scanned, scan};
 use proto::resp::{Version, encode};
+use rmp::encode as pack;
 
 use super::budget::Budget;
 use super::memory;
 
 /// How deep tables may stand in each other.
 const DEPTH_MAX: usize = 32;
+/// Tables that stand deeper become nil in MessagePack, as in Redis.
+const PACKED_DEPTH_MAX: usize = 16;
 /// Bytes that may be written, counting some for each element.
-const BYTES_MAX: usize = 16 << 20;
+pub const BYTES_MAX: usize = 16 << 20;
 const ELEMENT_BYTES: usize = 16;
 /// An array in JSON that is longer has an element in half of its places at least, as in Redis.
 const SPARSE_LENGTH_MAX: usize = 10;
@@ -237,6 +240,49 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
+    /// Writes MessagePack: a number in its shortest form, and a table as an array if it has nothing
+    /// but elements from one on without gaps, or none. What has no form there is nil.
+    pub fn message_pack(&mut self, value: &Value) -> mlua::Result<()> {
+        self.message_pack_at(value, 0)
+    }
+
+    fn message_pack_at(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
+        self.begin(depth)?;
+        let out = &mut self.out;
+        match *value {
+            Value::Integer(number) => pack_number(out, number as f64)?,
+            Value::Number(number) => pack_number(out, number)?,
+            Value::Boolean(value) => pack::write_bool(out, value)?,
+            Value::String(ref text) => {
+                let text = text.as_bytes();
+                if out.len() + text.len() > BYTES_MAX {
+                    return Err(too_long());
+                }
+                pack::write_str_len(out, text.len() as u32).map_err(io::Error::from)?;
+                out.extend_from_slice(&text);
+            }
+            Value::Table(ref table) if depth < PACKED_DEPTH_MAX => {
+                self.message_pack_table(table, depth)?;
+            }
+            _ => pack::write_nil(out)?,
+        }
+        Ok(())
+    }
+
+    fn message_pack_table(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
+        let (count, last) = count_and_last_place(table)?;
+        if count == last {
+            pack::write_array_len(&mut self.out, count as u32).map_err(io::Error::from)?;
+            let write = |place| self.message_pack_at(&table.raw_get(place)?, depth + 1);
+            return (1..=count).try_for_each(write);
+        }
+        pack::write_map_len(&mut self.out, count as u32).map_err(io::Error::from)?;
+        table.for_each(|key: Value, value: Value| {
+            self.message_pack_at(&key, depth + 1)?;
+            self.message_pack_at(&value, depth + 1)
+        })
+    }
+
     fn separate(&mut self, position: usize) {
         if position > 0 {
             self.out.push(b',');
@@ -249,21 +295,41 @@ fn number_of(value: &Value) -> Option<f64> {
     value.as_f64().or(value.as_i64().map(|number| number as f64))
 }
 
+fn pack_number(out: &mut Vec<u8>, number: f64) -> io::Result<()> {
+    if number.fract() == 0.0 && (i64::MIN as f64..i64::MAX as f64).contains(&number) {
+        pack::write_sint(out, number as i64)?;
+    } else if f64::from(number as f32) == number {
+        pack::write_f32(out, number as f32)?;
+    } else {
+        pack::write_f64(out, number)?;
+    }
+    Ok(())
+}
+
+fn place_of(key: Value) -> Option<usize> {
+    key.as_usize().filter(|&place| place > 0)
+}
+
 /// The last place of a table, if it has nothing but places and not too many gaps between them.
 fn length_as_array(table: &Table) -> mlua::Result<Option<usize>> {
-    let place_of = |key: Value| key.as_usize().filter(|&place| place > 0);
     // Objects are mostly told by their first key.
     let first = table.pairs::<Value, bool>().next().transpose()?;
     if first.and_then(|(key, _)| place_of(key)).is_none() {
         return Ok(None);
     }
+    let (count, last) = count_and_last_place(table)?;
+    Ok((last <= SPARSE_LENGTH_MAX.max(2 * count)).then_some(last))
+}
+
+/// How many keys a table has, and the highest. One that is no place is higher than all.
+fn count_and_last_place(table: &Table) -> mlua::Result<(usize, usize)> {
     let (mut count, mut last) = (0, 0);
     table.for_each(|key: Value, _: bool| {
         last = last.max(place_of(key).unwrap_or(usize::MAX));
         count += 1;
         if count * ELEMENT_BYTES > BYTES_MAX { Err(too_long()) } else { Ok(()) }
     })?;
-    Ok((last <= SPARSE_LENGTH_MAX.max(2 * count)).then_some(last))
+    Ok((count, last))
 }
 
 /// What a reply in RESP2 is to a script, and whether it is an error.

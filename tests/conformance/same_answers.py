@@ -641,6 +641,48 @@ def compare_unsorted(coracle, redis_server):
         assert ours == theirs, (command, ours, theirs)
 
 
+def lua_value(chance, depth=0):
+    """The text of a value that MessagePack has a form for."""
+    kinds = [lambda: repr(chance.choice([0, 1, -1, 0.5, 0.1, 1e300]) * 2 ** chance.randrange(8)),
+             lambda: str(chance.choice([1, -1]) * 2 ** chance.randrange(63) - chance.randrange(2)),
+             lambda: f"('\\{chance.randrange(256)}'):rep({chance.choice([0, 31, 32, 255, 256])})",
+             lambda: chance.choice(["true", "false"])]
+    if depth < 3:
+        elements = lambda: (lua_value(chance, depth + 1) for _ in range(chance.choice([0, 2, 16])))
+        key = chance.choice(["2", "0.5", "'a'"])
+        kinds += [lambda: "{" + ",".join(elements()) + "}",
+                  lambda: f"{{[{key}] = {lua_value(chance, 3)}}}"]
+    return chance.choice(kinds)()
+
+
+def library_call(chance):
+    """The text of some calls of `bit`, `struct` or `cmsgpack`."""
+    number = lambda: str(chance.choice([1, -1]) * chance.getrandbits(chance.choice([3, 8, 32, 45])))
+    name = chance.choice("tobit bnot bswap lshift rshift arshift rol ror band bor bxor".split())
+    fields = chance.choices("< > ! !2 b B h H l L T i I i3 I5 f d x s c2 Bc0".split(), k=6)
+    values = {"s": ["'ab'"], "c2": ["'abc'"], "Bc0": ["3", "'abc'"], "x": []}
+    values = [value for field in fields if field[0] not in "<>!"
+              for value in values.get(field, [number()])]
+    form = repr("".join(fields))
+    record = f"struct.pack({','.join([form, *values])})"
+    packed = f"cmsgpack.pack({lua_value(chance)}, {lua_value(chance)})"
+    return chance.choice([
+        f"bit.{name}({number()}, {number()}), bit.tohex({number()}, {chance.randrange(-9, 10)})",
+        f"{record}, struct.unpack({form}, {record})",
+        f"{packed}, cmsgpack.pack(cmsgpack.unpack({packed})), (cmsgpack.unpack_one({packed}))"])
+
+
+def compare_libraries(coracle, redis_server, seed):
+    """What the libraries of Lua make of random values."""
+    chance = random.Random(seed)
+    for _ in range(200):
+        script = (f"local all = {{{library_call(chance)}}} for place, one in ipairs(all) do "
+                  "if type(one) == 'number' then all[place] = ('%.17g'):format(one) end end "
+                  "return all").encode()
+        ours, theirs = (server.ask(b"EVAL", script, b"0") for server in (coracle, redis_server))
+        assert ours == theirs and ours[0] == b"*", (seed, script, ours, theirs)
+
+
 def compare(coracle, redis_server, seed, count):
     """Sends `count` commands to both and fails at the first answer that differs."""
     commands = Commands(seed)
@@ -668,6 +710,7 @@ def compare(coracle, redis_server, seed, count):
         ours, theirs = (all_keys(server, pattern) for server in (coracle, redis_server))
         assert ours == theirs, (pattern, ours, theirs)
     compare_unsorted(coracle, redis_server)
+    compare_libraries(coracle, redis_server, seed)
     names = {b"hash": b"HSCAN", b"set": b"SSCAN", b"zset": b"ZSCAN"}
     for kind, name in names.items():
         for key in [*COLLECTIONS[kind], *KEYS[3:5], b"{s}1", b"{s}4", b"{s}5", b"zlex"]:

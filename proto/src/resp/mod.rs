@@ -9,6 +9,9 @@ pub mod encode;
 pub mod reply;
 pub mod request;
 
+/// The version of Redis whose behaviour clients and scripts may expect.
+pub const REDIS_VERSION: &str = "7.2.0";
+
 /// The version of RESP a connection speaks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Version {
