@@ -224,9 +224,10 @@ fn push_range(text: &mut String, first: u16, last: u16) {
 /// CLUSTER INFO
 pub(super) fn info(execution: &mut Execution<'_, '_>, _: Arguments<'_>) {
     let cluster = execution.context.cluster;
+    let is_lost = |node| cluster.health(node) == Health::Down;
     let without_leader: u16 = cluster
         .shards()
-        .filter(|&shard| cluster.leader(shard).leader.is_none())
+        .filter(|&shard| cluster.leader(shard).leader.is_none_or(is_lost))
         .map(|shard| cluster.slots(shard))
         .map(|(first, last)| last - first + 1)
         .sum();
@@ -234,6 +235,9 @@ pub(super) fn info(execution: &mut Execution<'_, '_>, _: Arguments<'_>) {
         cluster.shards().map(|shard| cluster.listed_owner(shard)).collect();
     owners.sort_unstable();
     owners.dedup();
+    // As in Redis without `cluster-require-full-coverage`: clients leave a node that says `fail`.
+    let mut nodes = cluster.layout().placement.nodes().iter();
+    let is_cut_off = nodes.any(|&node| cluster.health(node) == Health::Suspected);
     let text = format!(
         "cluster_state:{}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{}\r\n\
          cluster_slots_pfail:0\r\ncluster_slots_fail:{without_leader}\r\n\
@@ -241,7 +245,7 @@ pub(super) fn info(execution: &mut Execution<'_, '_>, _: Arguments<'_>) {
          cluster_my_epoch:{epoch}\r\ncluster_stats_messages_sent:0\r\n\
          cluster_stats_messages_received:0\r\n\
          total_cluster_links_buffer_limit_exceeded:0\r\n",
-        if without_leader == 0 { "ok" } else { "fail" },
+        if is_cut_off || without_leader == SLOTS { "fail" } else { "ok" },
         SLOTS - without_leader,
         cluster.members().count(),
         owners.len(),

@@ -227,6 +227,16 @@ fn shards_lists_every_shard_with_its_replicas() {
 }
 
 #[test]
+fn info_counts_the_slots_of_a_dead_leader_and_fails_where_the_majority_is_out_of_reach() {
+    let mut rig = Rig::new(PortKind::Core);
+    (0..5).for_each(|_| rig.cluster.note_link(NodeId(2), false));
+    let info = rig.command("CLUSTER INFO");
+    assert!(info.contains("state:ok\r\n") && !info.contains("slots_fail:0\r\n"), "{info}");
+    (0..5).for_each(|_| rig.cluster.note_link(NodeId(3), false));
+    assert!(rig.command("CLUSTER INFO").contains("cluster_state:fail\r\n"));
+}
+
+#[test]
 fn info_tells_the_state_of_the_cluster() {
     let mut rig = Rig::new(PortKind::Core);
     let info = rig.command("CLUSTER INFO");
@@ -242,7 +252,7 @@ fn info_tells_the_state_of_the_cluster() {
     }
     rig.cluster.set_leader(ShardId(1), LeaderView { term: Term(2), leader: None });
     let info = rig.command("CLUSTER INFO");
-    assert!(info.contains("cluster_state:fail\r\n"));
+    assert!(info.contains("cluster_state:ok\r\n"), "the other shards are served");
     assert!(
         info.contains(
             "cluster_slots_ok:15872\r\ncluster_slots_pfail:0\r\ncluster_slots_fail:512\r\n"
