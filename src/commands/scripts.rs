@@ -14,14 +14,16 @@
 //!
 //! A transaction in which there are scripts is carried out in the same way, as if it were one.
 //!
-//! What it does not do: keys that are not among `KEYS`, or of several slots; and a script that ends
-//! with an error leaves nothing done, where Redis keeps what it wrote before.
+//! What it does not do: keys of several slots; and a script that ends with an error leaves nothing
+//! done, where Redis keeps what it wrote before.
 
+mod calls;
 pub mod images;
 mod moment;
 pub mod rounds;
 pub mod stage;
 mod unpublished;
+mod unread;
 
 use proto::resp::request::Arguments;
 use proto::resp::{encode, parse_integer};
@@ -36,6 +38,9 @@ use crate::commands::{Execution, errors};
 use crate::scripts::header;
 use crate::scripts::library::{Digest, Text, digest_of};
 use rounds::{Job, Native, Program};
+
+/// Keys of one script, at most. There is as much room left for what it writes.
+const SCRIPT_KEYS_MAX: usize = TRANSACTION_COMMANDS_MAX / 2;
 
 const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
@@ -162,6 +167,8 @@ pub(super) fn add_program(
         request,
         program,
         keys,
+        unnamed: Vec::new(),
+        guessing_runs: 0,
         version: execution.settings.version,
         began: Nanos(0),
         number: 0,
@@ -205,7 +212,7 @@ fn place_of(execution: &mut Execution<'_, '_>, keys: &[&[u8]]) -> Option<(ShardI
         execution.error(errors::CROSS_SLOT);
         return None;
     }
-    if keys.len() > TRANSACTION_COMMANDS_MAX / 2 {
+    if keys.len() > SCRIPT_KEYS_MAX {
         execution.error(errors::TOO_MANY_KEYS);
         return None;
     }

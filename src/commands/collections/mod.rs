@@ -90,7 +90,11 @@ impl Execution<'_, '_> {
     }
 
     /// What decides where something is left to chance.
-    fn seed(&self) -> i64 {
+    fn seed(&mut self) -> i64 {
+        if let Some(seed) = &mut self.context.scripts.seed {
+            *seed = seed.wrapping_add(1);
+            return *seed as i64;
+        }
         let sequence = u64::from(self.connection.replies.next_sequence());
         (self.context.now.monotonic.0 ^ sequence << 40) as i64
     }

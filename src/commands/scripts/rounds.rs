@@ -8,7 +8,8 @@
 //! a row [claims](CLAIM) the shard, which takes no trip of its own.
 //! Where nothing was written no log is, if the keys were all as found at one [moment](Moment).
 //! Unless that is known by then, or the shard is claimed, one more read of all keys confirms them.
-//! Long collections are not read: the copy has [images](super::images) of them.
+//! Long collections are not read: the copy has [images](super::images) of them. Neither are
+//! [long strings](super::unread), unless a script looks into them.
 //!
 //! Invariants:
 //! - A line has one round at a time. Its next step is taken when all that it has asked is answered,
@@ -29,7 +30,7 @@ use proto::notes::Call;
 use proto::resp::Version;
 use proto::resp::request::Arguments;
 use shards::collections::Kind;
-use shards::command::{Command, Operation, VALUE_BYTES_MAX, WHOLE_BYTES_MAX};
+use shards::command::{Command, HALVINGS_MAX, Operation, VALUE_BYTES_MAX, WHOLE_BYTES_MAX};
 use shards::ids::{Nanos, ShardId};
 use shards::reply::{Class, Reply, Status, Token};
 use shards::request::ReadFrom;
@@ -42,6 +43,7 @@ use super::images::{Images, REMEDIES, Remedy, Wish, has_replica};
 use super::moment::{Moment, inspections};
 use super::stage::{Failure, Found, Mark, Stage, error_reply};
 use super::unpublished::Unpublished;
+use super::unread::Readers;
 use crate::commands::errors;
 use crate::commands::transactions::as_it_is;
 use crate::pubsub::bytes_of;
@@ -69,6 +71,11 @@ pub(super) const FOUND_BYTES_MAX: usize = VALUE_BYTES_MAX;
 /// Rounds lost in a row after which the next one claims its shard. One may be lost by chance, and
 /// is not worth that everybody else waits.
 const LOSSES_BEFORE_CLAIM: u32 = 2;
+/// How often a round that has claimed reads keys in place of guessing at them. Names that are new
+/// in each run, as those with the time in them, have to be guessed at in the end.
+const REREADS_MAX: u32 = 3;
+/// Runs with guesses after which a script gives up: all others of its line wait for it.
+const GUESSING_RUNS_MAX: u32 = 32;
 /// In place of the number of a key: nobody waits for the answer.
 const UNHEEDED: u32 = u32::MAX;
 /// In that place as well: it is about all keys.
@@ -149,12 +156,26 @@ pub struct Job {
     pub program: Program,
     /// Its keys, in ascending order: each that a script names is looked up among them.
     pub keys: Vec<Rc<[u8]>>,
+    /// The [others](super::calls) that it has used when it ran last.
+    pub unnamed: Vec<Rc<[u8]>>,
+    /// In how many runs it has guessed at one.
+    pub guessing_runs: u32,
     /// The protocol of the reply.
     pub version: Version,
     /// When it came to its line. [`Rounds::add`] fills this in, and the next.
     pub began: Nanos,
     /// How many came before it. The places of replies begin anew, and tell no order for ever.
     pub number: u64,
+}
+
+impl Job {
+    fn all_keys(&self) -> impl Iterator<Item = &Rc<[u8]>> {
+        self.keys.iter().chain(&self.unnamed)
+    }
+
+    fn key_count(&self) -> usize {
+        self.keys.len() + self.unnamed.len()
+    }
 }
 
 /// How many scripts connections should bring, so that none have to be refused.
@@ -220,8 +241,17 @@ struct Line {
     moment: Moment,
     /// What has not been tried yet to come by images.
     remedies: &'static [Remedy],
-    /// Whether the next round is to have one script, since several had too much.
-    is_narrow: bool,
+    /// How many scripts the next round is to have: one, since several had too much; or those of a
+    /// round that has guessed wrong, which newcomers would do again.
+    scripts_max: Option<usize>,
+    /// Whether the round has guessed at keys.
+    has_guessed: bool,
+    /// How often it has read such keys under its claim.
+    rereads: u32,
+    /// Whether the round reads long strings.
+    reads_strings: bool,
+    /// Whether the next one is to, since a script has missed one.
+    has_missed_string: bool,
     /// How many scripts the last round has run, if it had no time or room for all.
     width: Option<usize>,
     /// Rounds in a row whose keys were changed by others.
@@ -237,6 +267,10 @@ pub struct Rounds {
     pub lua: Scripts,
     /// The texts of those that are called here.
     pub texts: Loans,
+    /// While a script runs: what decides for it where something is left to chance. It is the same
+    /// in each run, so that the keys which it comes to that way can be read for the next.
+    pub seed: Option<u64>,
+    readers: Readers,
     /// An empty store for the next round.
     spare: Option<Box<Store>>,
     lines: BTreeMap<ShardId, Line>,
@@ -366,7 +400,7 @@ impl Rounds {
         let mut astray = BTreeSet::new();
         for (job, played) in jobs {
             let failure = match status {
-                Status::Ok if job.keys.iter().any(|key| astray.contains(key)) => {
+                Status::Ok if job.all_keys().any(|key| astray.contains(key)) => {
                     let misled = if played.has_written() { errors::PARTLY_DONE } else { MISLED };
                     failure_of(&played, outcomes, &statuses).or(Some(misled))
                 }
@@ -380,7 +414,7 @@ impl Rounds {
                 self.end(job, played.reply, played.calls);
                 continue;
             };
-            astray.extend(job.keys.iter().filter(|_| played.has_written()).cloned());
+            astray.extend(job.all_keys().filter(|_| played.has_written()).cloned());
             self.refuse(job, text);
         }
     }
@@ -460,7 +494,7 @@ impl Line {
         if matches!(self.phase, Phase::Reading)
             && self.is_read()
             && !self.seek_images(shard, rounds, context)
-            && !self.read_on(shard, context)
+            && !self.read_on(shard, self.reads_strings, context)
         {
             self.run(shard, rounds, context);
         }
@@ -480,7 +514,7 @@ impl Line {
 
     /// Begins a round with the scripts at the front.
     fn begin(&mut self, shard: ShardId, rounds: &mut Rounds, context: &mut SessionContext<'_>) {
-        let scripts_max = if std::mem::take(&mut self.is_narrow) { 1 } else { ROUND_SCRIPTS_MAX };
+        let scripts_max = self.scripts_max.take().unwrap_or(ROUND_SCRIPTS_MAX);
         let mut keys = BTreeSet::new();
         while self.jobs.len() < scripts_max
             && let Some(job) = self.waiting.pop_front()
@@ -491,18 +525,25 @@ impl Line {
                 rounds.refuse(job, text);
                 continue;
             }
-            if !self.jobs.is_empty() && keys.len() + job.keys.len() > ROUND_KEYS_MAX {
+            if job.guessing_runs >= GUESSING_RUNS_MAX {
+                rounds
+                    .refuse(job, "TRYAGAIN the script comes to other keys each time that it runs");
+                continue;
+            }
+            if !self.jobs.is_empty() && keys.len() + job.key_count() > ROUND_KEYS_MAX {
                 self.waiting.push_front(job);
                 break;
             }
-            keys.extend(job.keys.iter().cloned());
+            keys.extend(job.all_keys().cloned());
             self.jobs.push(job);
         }
         if self.jobs.is_empty() {
             return;
         }
-        let unknown = |key| Found { key, reply: None, value: None, image: None };
-        self.found = keys.into_iter().map(unknown).collect();
+        self.found = keys.into_iter().map(Found::unknown).collect();
+        self.rereads = 0;
+        self.reads_strings = std::mem::take(&mut self.has_missed_string)
+            || self.jobs.iter().any(|job| rounds.readers.has(job));
         self.remedies = if has_replica(shard, context) { &REMEDIES } else { &[] };
         self.phase = Phase::Reading;
         self.has_claim = self.losses >= LOSSES_BEFORE_CLAIM;
@@ -520,11 +561,14 @@ impl Line {
 
     /// Whether one of the round's scripts has. What was read of one key was so at one time.
     fn has_several_keys(&self) -> bool {
-        self.jobs.iter().any(|job| job.keys.len() > 1)
+        self.jobs.iter().any(|job| job.key_count() > 1)
     }
 
-    /// Reads as much of a key as there is room for if all are long.
+    /// Reads as much of a key as there is room for if all are long, or as little as can be.
     fn start(&self) -> Operation<'static> {
+        if !self.reads_strings {
+            return Operation::GetStart { halvings: HALVINGS_MAX, peek: false };
+        }
         let halvings = (self.found.len() * WHOLE_BYTES_MAX).div_ceil(FOUND_BYTES_MAX);
         Operation::GetStart { halvings: halvings.next_power_of_two().ilog2() as u8, peek: false }
     }
@@ -572,25 +616,29 @@ impl Line {
 
     /// Reads the whole of the values of which only the start was read, and the collections that
     /// there is no image of. Returns whether the round has to wait for that, or cannot go on as it
-    /// is.
-    fn read_on(&mut self, shard: ShardId, context: &mut SessionContext<'_>) -> bool {
-        let length = |found: &Found| found.reply.map_or(0, |reply| reply.number);
-        let is_start = |found: &Found| {
-            found.lacks_image()
-                || found.value.as_ref().is_some_and(|value| length(found) > value.len() as u64)
-        };
-        if !self.found.iter().any(is_start) {
+    /// is. Long strings are left out unless `with_strings`.
+    fn read_on(
+        &mut self,
+        shard: ShardId,
+        with_strings: bool,
+        context: &mut SessionContext<'_>,
+    ) -> bool {
+        let is_wanted = |found: &Found| with_strings || !found.is_unread();
+        let is_due = |found: &Found| (found.lacks_image() || found.is_start()) && is_wanted(found);
+        if !self.found.iter().any(is_due) {
             return false;
         }
-        if self.found.iter().map(length).sum::<u64>() <= FOUND_BYTES_MAX as u64 {
-            for found in self.found.iter_mut().filter(|found| is_start(found)) {
+        let wanted = self.found.iter().filter(|found| is_wanted(found));
+        let bytes: u64 = wanted.filter_map(|found| found.reply).map(|reply| reply.number).sum();
+        if bytes <= FOUND_BYTES_MAX as u64 {
+            for found in self.found.iter_mut().filter(|found| is_due(found)) {
                 found.reply = None;
             }
             self.ask(shard, Operation::Get { peek: true }, ReadFrom::Leader, false, context);
             return true;
         }
         if self.jobs.len() > 1 {
-            self.is_narrow = true;
+            self.scripts_max = Some(1);
             self.begin_anew(0);
             return true;
         }
@@ -598,7 +646,10 @@ impl Line {
         if self.found.iter().any(Found::lacks_image) {
             let lacking = self.found.iter_mut().filter(|found| found.lacks_image());
             lacking.filter_map(|found| found.reply.as_mut()).for_each(|reply| reply.number = 0);
-            return self.read_on(shard, context);
+            return self.read_on(shard, with_strings, context);
+        }
+        if with_strings {
+            return self.read_on(shard, false, context);
         }
         for found in &mut self.found {
             found.reply = Some(Reply::bare(Token::default(), Status::TooLarge));
@@ -609,6 +660,7 @@ impl Line {
     /// Others have changed the keys of the round.
     fn lose(&mut self) {
         self.losses += 1;
+        self.scripts_max = self.has_guessed.then_some(self.jobs.len().max(1));
         self.begin_anew(0);
     }
 
@@ -629,7 +681,7 @@ impl Line {
             Status::TooLarge => Kind::of_flags(reply.flags).is_none(),
             status => status.class() != Class::Done,
         };
-        let found = std::mem::take(&mut self.found);
+        let mut found = std::mem::take(&mut self.found);
         let mut replies = found.iter().filter_map(|found| found.reply);
         let failure = replies.find(is_failure).map(|reply| reply.status);
         if let Some(status) = failure {
@@ -643,10 +695,40 @@ impl Line {
             return;
         }
         let mut stage = Stage::new(&found, rounds.spare.take().map(|store| *store), context);
-        let played = self.play(shard, &mut stage, &mut rounds.lua, context);
+        let played = self.play(shard, &mut stage, rounds, context);
+        let guessed = std::mem::take(&mut stage.unnamed.guessed);
         let (effects, outcomes, spare) = stage.finish(context);
         rounds.spare = Some(Box::new(spare));
-        if effects.is_empty() && (!self.has_several_keys() || self.moment.has(&found)) {
+        self.has_guessed = !guessed.is_empty();
+        if self.has_guessed && self.has_claim && self.rereads < REREADS_MAX {
+            found.extend(guessed.into_iter().map(Found::unknown));
+            return self.reread(shard, found, context);
+        }
+        found.extend(guessed.into_iter().map(Found::absent));
+        self.conclude(shard, &found, (played, effects, outcomes), rounds, context);
+    }
+
+    /// Reads the keys that nothing is known of, and lets the scripts run again. A wrong guess would
+    /// give the claim away, and others would change what has led to those keys.
+    fn reread(&mut self, shard: ShardId, found: Vec<Found>, context: &mut SessionContext<'_>) {
+        self.found = found;
+        self.found.sort_unstable_by(|left, right| left.key.cmp(&right.key));
+        self.rereads += 1;
+        self.remedies = if has_replica(shard, context) { &REMEDIES } else { &[] };
+        self.phase = Phase::Reading;
+        self.ask(shard, self.start(), ReadFrom::Leader, false, context);
+    }
+
+    /// Answers the scripts that have run on `found`, or sends what has to be confirmed before.
+    fn conclude(
+        &mut self,
+        shard: ShardId,
+        found: &[Found],
+        (played, effects, outcomes): (Vec<Played>, Vec<u8>, Vec<Status>),
+        rounds: &mut Rounds,
+        context: &mut SessionContext<'_>,
+    ) {
+        if effects.is_empty() && (!self.has_several_keys() || self.moment.has(found)) {
             self.losses = 0;
             for (job, played) in self.jobs.drain(..).zip(played) {
                 rounds.end(job, played.reply, played.calls);
@@ -654,14 +736,14 @@ impl Line {
             return;
         }
         // A claim needs an entry to end it anyway.
-        if effects.is_empty() && !self.has_claim && inspect(shard, 0, &found, context) {
+        if effects.is_empty() && !self.has_claim && inspect(shard, 0, found, context) {
             let expected = found.iter().filter_map(|found| found.reply.as_ref()).map(as_it_is);
             let expected = expected.collect();
             self.phase = Phase::Confirming { played, expected };
             return;
         }
         let mut commands = Vec::with_capacity(2 * effects.len());
-        for found in &found {
+        for found in found {
             let Some(reply) = &found.reply else { continue };
             let command = Command { key: &found.key, operation: as_it_is(reply) };
             command.encode(&mut commands);
@@ -675,9 +757,11 @@ impl Line {
                 self.phase = Phase::Committing { played, outcomes };
             }
             None if self.jobs.len() > 1 => {
-                self.is_narrow = true;
+                self.scripts_max = Some(1);
                 self.begin_anew(0);
             }
+            // It may write less where it knows those keys.
+            None if self.has_guessed => self.begin_anew(0),
             None => {
                 for job in self.jobs.drain(..) {
                     rounds.refuse(job, errors::TRANSACTION_TOO_LARGE);
@@ -692,29 +776,45 @@ impl Line {
         &mut self,
         shard: ShardId,
         stage: &mut Stage<'_>,
-        lua: &mut Scripts,
+        Rounds { lua, readers, .. }: &mut Rounds,
         context: &mut SessionContext<'_>,
     ) -> Vec<Played> {
         let began = Instant::now();
         let mut played = Vec::with_capacity(self.jobs.len());
-        for (place, job) in self.jobs.iter().enumerate() {
+        for (place, job) in self.jobs.iter_mut().enumerate() {
             if place > 0 && (began.elapsed() > lua.time_limits.round || stage.is_crowded()) {
                 break;
             }
             let from = stage.mark();
-            let (reply, calls) = match stage.play(lua, job, context) {
+            let guesses = stage.unnamed.guessed.len();
+            context.scripts.seed = Some(job.began.0 ^ job.number << 40);
+            let outcome = stage.play(lua, job, context);
+            context.scripts.seed = None;
+            job.guessing_runs += u32::from(stage.unnamed.guessed.len() > guesses);
+            job.unnamed = std::mem::take(&mut stage.unnamed.used).into_iter().collect();
+            let (reply, calls) = match outcome {
                 Ok(reply) => (reply, std::mem::take(&mut stage.calls)),
                 Err(Failure::Error(text)) => (error_reply(&text), Vec::new()),
                 Err(Failure::NoImage) if has_replica(shard, context) => {
                     (error_reply(errors::NO_IMAGE_YET), Vec::new())
                 }
                 Err(Failure::NoImage) => (error_reply(errors::NO_IMAGE), Vec::new()),
+                Err(Failure::Unread) if self.reads_strings => {
+                    (error_reply(errors::READS_TOO_MUCH), Vec::new())
+                }
+                Err(Failure::Unread) => {
+                    readers.add(job);
+                    self.has_missed_string = true;
+                    break;
+                }
                 Err(Failure::TooLarge) if place > 0 => break,
                 Err(Failure::TooLarge) => (error_reply(errors::TRANSACTION_TOO_LARGE), Vec::new()),
             };
             played.push(Played { reply, calls, from, to: stage.mark() });
         }
-        self.width = (played.len() < self.jobs.len()).then_some(played.len());
+        if !self.has_missed_string {
+            self.width = (played.len() < self.jobs.len()).then_some(played.len());
+        }
         self.begin_anew(played.len());
         played
     }

@@ -16,7 +16,7 @@ use proto::resp::{Version as Resp, encode};
 use shards::collections::{Action, Call as CollectionCall, Elements, Kind, answer_bytes};
 use shards::command::{Command, ExpireCondition, Expiry, Operation, SetCondition};
 use shards::ids::{Index, Millis, Version};
-use shards::reply::{Replies, Reply, Status};
+use shards::reply::{Replies, Reply, Status, Token};
 use shards::store::{
     Answer, Image, Opening, Outcome, ReadOutcome, SHARD_BYTES_MAX, Searches, Store, StoreSettings,
 };
@@ -24,12 +24,11 @@ use shards::transaction::{
     TRANSACTION_BYTES_MAX, TRANSACTION_COMMANDS_MAX, answers, each, next_step,
 };
 
+use super::calls::{Caller, Unnamed, admit};
 use super::rounds::{FOUND_BYTES_MAX, Job, Native, Program};
+use super::unread;
 use crate::commands::aside::{Aside, ParsedRequest};
-use crate::commands::describe::keys_of;
 use crate::commands::errors;
-use crate::commands::table::{MOVABLE_KEYS, NO_SCRIPT, WRITE};
-use crate::commands::transactions::{may_run_aside, runs_as_script};
 use crate::pubsub::bytes_of;
 use crate::scripts::time_limits::ProcessorDeadline;
 use crate::scripts::{Given, Scripts};
@@ -79,11 +78,15 @@ pub enum Failure {
     TooLarge,
     /// It has looked into a collection that is not on the copy.
     NoImage,
+    /// It has looked into a string that was [not read](unread).
+    Unread,
 }
 
 /// See the module's description.
 pub struct Stage<'f> {
     found: &'f [Found],
+    /// The keys that scripts have used beside their own.
+    pub(super) unnamed: Unnamed,
     store: Store,
     aside: Aside,
     /// For the request of a script, and for what it calls.
@@ -92,6 +95,8 @@ pub struct Stage<'f> {
     replies: Replies,
     /// Whether a collection is [missing](MISSING).
     has_missing: bool,
+    /// Whether a string was [not read](unread).
+    has_unread: bool,
     /// That of the last transaction.
     deadline: Option<ProcessorDeadline>,
     /// The commands that write, encoded.
@@ -100,8 +105,8 @@ pub struct Stage<'f> {
     pub outcomes: Vec<Status>,
     /// What they search; `None` once a command was to search more than the shard would.
     searches: Option<Searches>,
-    /// Whether the job under way has looked into a collection that is missing.
-    has_missed: bool,
+    /// Why the job under way fails, if it has looked into something that is not on the copy.
+    miss: Option<Failure>,
     /// Whether a key was given a date to expire at.
     has_dates: bool,
     /// What the command under way has read, in bytes.
@@ -118,16 +123,18 @@ impl<'f> Stage<'f> {
     pub fn new(found: &'f [Found], spare: Option<Store>, context: &SessionContext<'_>) -> Self {
         Stage {
             found,
+            unnamed: Unnamed::default(),
             store: copy(found, spare, context),
             aside: Aside::new(Resp::Resp2),
             parsers: Default::default(),
             replies: Replies::default(),
             has_missing: found.iter().any(Found::is_missing),
+            has_unread: found.iter().any(Found::is_unread),
             deadline: None,
             effects: Vec::new(),
             outcomes: Vec::new(),
             searches: Some(Searches::default()),
-            has_missed: false,
+            miss: None,
             has_dates: false,
             asked_bytes: 0,
             calls: Vec::new(),
@@ -189,7 +196,12 @@ impl<'f> Stage<'f> {
 
     /// Whether another job might leave no room for the dates that are repeated.
     pub fn is_crowded(&self) -> bool {
-        self.has_dates && self.found.len() + 2 * self.outcomes.len() >= TRANSACTION_COMMANDS_MAX
+        self.has_dates && self.key_count() + 2 * self.outcomes.len() >= TRANSACTION_COMMANDS_MAX
+    }
+
+    /// How many keys the transaction has an expectation of.
+    fn key_count(&self) -> usize {
+        self.found.len() + self.unnamed.guessed.len()
     }
 
     /// How much was written so far.
@@ -222,8 +234,7 @@ impl<'f> Stage<'f> {
             }
         };
         // Also if it has gone on: what it does must not depend on how far a replica is.
-        let played =
-            if std::mem::take(&mut self.has_missed) { Err(Failure::NoImage) } else { played };
+        let played = self.miss.take().map_or(played, Err);
         if played.is_err() && self.outcomes.len() > before.outcomes {
             self.restore(before, context);
         }
@@ -275,6 +286,7 @@ impl<'f> Stage<'f> {
                     Failure::Error(text) => text,
                     Failure::TooLarge => errors::TRANSACTION_TOO_LARGE,
                     Failure::NoImage => errors::NO_IMAGE,
+                    Failure::Unread => errors::READS_TOO_MUCH,
                 })
             });
             self.aside.finish_script(job.origin.1, &reply, context.buffers);
@@ -288,6 +300,7 @@ impl<'f> Stage<'f> {
     /// The text of an error reply, if it has a collection, or the command has read too much.
     pub fn string(&mut self, key: &[u8]) -> Result<Vec<u8>, &'static str> {
         let command = Command { key, operation: Operation::Get { peek: true } };
+        self.check_read(&command)?;
         let stamp = self.store.stamp();
         match self.store.read(&command, stamp) {
             ReadOutcome::Done(outcome) if Kind::of_flags(outcome.flags).is_some() => {
@@ -310,8 +323,19 @@ impl<'f> Stage<'f> {
 
     fn check_present(&mut self, key: &[u8]) -> Result<(), &'static str> {
         let is_missing = self.has_missing && missing_kind(&mut self.store, key).is_some();
-        self.has_missed |= is_missing;
-        if is_missing { Err(errors::NO_IMAGE) } else { Ok(()) }
+        if is_missing {
+            self.miss.get_or_insert(Failure::NoImage);
+            return Err(errors::NO_IMAGE);
+        }
+        Ok(())
+    }
+
+    fn check_read(&mut self, command: &Command<'_>) -> Result<(), &'static str> {
+        if self.has_unread && unread::is_needed(self.found, &mut self.store, command) {
+            self.miss.get_or_insert(Failure::Unread);
+            return Err(errors::READS_TOO_MUCH);
+        }
+        Ok(())
     }
 
     fn flags(&mut self, key: &[u8]) -> Option<u32> {
@@ -430,6 +454,7 @@ impl<'f> Stage<'f> {
     /// The text of an error reply, if there is no room for it.
     pub fn write(&mut self, key: &[u8], operation: Operation<'_>) -> Result<(), &'static str> {
         let command = Command { key, operation };
+        self.check_read(&command)?;
         command.encode(&mut self.effects);
         let ordinal = self.outcomes.len();
         let status = self.store.apply(written(ordinal), &command, Answer::Unwanted).status;
@@ -493,7 +518,7 @@ impl<'f> Stage<'f> {
                 std::mem::swap(&mut self.aside, inner);
                 let reply = reply.or_else(|failure| match failure {
                     Failure::Error(text) => Ok(error_reply(&text)),
-                    Failure::TooLarge | Failure::NoImage => Err(failure),
+                    Failure::TooLarge | Failure::NoImage | Failure::Unread => Err(failure),
                 })?;
                 self.aside.finish_script(script.origin.1, &reply, context.buffers);
                 self.aside.take_replies(context.buffers, &mut replies);
@@ -506,13 +531,13 @@ impl<'f> Stage<'f> {
     /// Whether there is no room for what another command may write. One more always fits, but for
     /// one with very many keys.
     fn is_full(&self, request: &[u8]) -> bool {
-        self.found.len() + self.outcomes.len() == TRANSACTION_COMMANDS_MAX
+        self.key_count() + self.outcomes.len() == TRANSACTION_COMMANDS_MAX
             || self.is_overfull(request)
     }
 
     /// Whether a transaction cannot have what was written, and as many bytes as `request` more.
     fn is_overfull(&self, request: &[u8]) -> bool {
-        self.found.len() + self.outcomes.len() > TRANSACTION_COMMANDS_MAX
+        self.key_count() + self.outcomes.len() > TRANSACTION_COMMANDS_MAX
             || self.searches.is_none()
             || self.effects.len() + request.len() > TRANSACTION_BYTES_MAX
             || self.published_bytes + request.len() > TRANSACTION_BYTES_MAX
@@ -540,10 +565,15 @@ impl<'f> Stage<'f> {
         let mut is_too_large = false;
         let reply = scripts.run((*digest, text), given, |request, reply| {
             is_too_large |= self.is_full(request);
+            let (keys, found) = (&job.keys, self.found);
+            let guesses_max =
+                TRANSACTION_COMMANDS_MAX.saturating_sub(found.len() + self.outcomes.len());
+            let caller = Caller { keys, may_write: *may_write, found, guesses_max };
             let admitted = match is_too_large {
                 true => Err(errors::TRANSACTION_TOO_LARGE),
-                false => admit(&mut call_parser, request, &job.keys, *may_write),
+                false => admit(&mut call_parser, request, &caller, &mut self.unnamed),
             };
+            is_too_large |= matches!(admitted, Err(errors::TRANSACTION_TOO_LARGE));
             match admitted {
                 Err(text) => encode::error(reply, text.as_bytes()),
                 Ok(request) => {
@@ -553,7 +583,7 @@ impl<'f> Stage<'f> {
             }
         });
         self.parsers = [parser, call_parser];
-        is_too_large |= self.found.len() + self.outcomes.len() > TRANSACTION_COMMANDS_MAX;
+        is_too_large |= self.key_count() + self.outcomes.len() > TRANSACTION_COMMANDS_MAX;
         is_too_large |= self.searches.is_none();
         if !is_too_large && let Ok(reply) = reply {
             return Ok(reply);
@@ -602,7 +632,11 @@ impl<'f> Stage<'f> {
         let (mut refusal, mut read_bytes) = (None, 0);
         aside.carry_out(context.buffers, &mut self.replies, |token, command, replies| {
             // One request can ask for the same value many thousand times.
-            let too_much = (read_bytes > FOUND_BYTES_MAX).then_some(errors::READS_TOO_MUCH);
+            let mut too_much = (read_bytes > FOUND_BYTES_MAX).then_some(errors::READS_TOO_MUCH);
+            if self.has_unread && unread::is_needed(self.found, store, command) {
+                self.miss.get_or_insert(Failure::Unread);
+                too_much = Some(errors::READS_TOO_MUCH);
+            }
             if let Some(text) =
                 too_much.or_else(|| why_not_on_copy(store, self.has_missing, command))
             {
@@ -610,11 +644,8 @@ impl<'f> Stage<'f> {
                 return replies.push(Reply::bare(token, Status::TooLarge), None);
             }
             if command.operation.is_read() {
-                let stamp = store.stamp();
-                if let ReadOutcome::Done(outcome) = store.read(command, stamp) {
-                    read_bytes += outcome.value.map_or(0, <[u8]>::len);
-                    outcome.push_to(replies, token);
-                }
+                let unread = if self.has_unread { self.found } else { &[] };
+                read_bytes += read(store, unread, (token, command), replies);
                 return;
             }
             if !searches.as_mut().is_some_and(|searches| searches.admit(store, command)) {
@@ -648,12 +679,28 @@ impl<'f> Stage<'f> {
         let start = out.len();
         aside.take_replies(context.buffers, out);
         if let Some(text) = refusal {
-            self.has_missed |= text == errors::NO_IMAGE;
+            if text == errors::NO_IMAGE {
+                self.miss.get_or_insert(Failure::NoImage);
+            }
             out.truncate(start);
             encode::error(out, text.as_bytes());
         }
         refusal
     }
+}
+
+/// Answers a read by the copy of `found`, and returns the length of the value in the answer.
+fn read(
+    store: &mut Store,
+    found: &[Found],
+    (token, command): (Token, &Command<'_>),
+    replies: &mut Replies,
+) -> usize {
+    let (length, stamp) = (unread::length(found, store, command.key), store.stamp());
+    let ReadOutcome::Done(outcome) = store.read(command, stamp) else { return 0 };
+    let outcome = Outcome { number: length.unwrap_or(outcome.number), ..outcome };
+    outcome.push_to(replies, token);
+    outcome.value.map_or(0, <[u8]>::len)
 }
 
 /// What a key has on the copy whose collection has no image, and is too long to be read. It can be
@@ -827,7 +874,7 @@ fn copy(found: &[Found], spare: Option<Store>, context: &SessionContext<'_>) -> 
             continue;
         };
         let operation = Operation::Set {
-            value,
+            value: if one.is_unread() { b"" } else { value },
             flags: reply.flags,
             condition: SetCondition::Always,
             expiry: reply.expires_at.map_or(Expiry::Never, Expiry::At),
@@ -840,47 +887,4 @@ fn copy(found: &[Found], spare: Option<Store>, context: &SessionContext<'_>) -> 
         store.refuse_as_shard_of(context.facts.totals.shard_limit_bytes);
     }
     store
-}
-
-/// Parses what a script with these keys, in ascending order, has called.
-///
-/// # Errors
-/// Why it cannot run there.
-fn admit<'a>(
-    parser: &'a mut RequestParser,
-    request: &'a [u8],
-    keys: &[Rc<[u8]>],
-    may_write: bool,
-) -> Result<ParsedRequest<'a>, &'static str> {
-    let Ok(Parsed::Request { .. }) = parser.parse(request, usize::MAX) else {
-        // It would go on with this request.
-        *parser = RequestParser::default();
-        return Err(errors::SYNTAX);
-    };
-    let request @ ParsedRequest { arguments, spec, .. } = ParsedRequest::new(request, parser);
-    let Some(spec) = spec else {
-        return Err("ERR Unknown Redis command called from script");
-    };
-    // Of those without keys some may run here although Redis does not let them.
-    let is_about_keys = spec.keys.first > 0 || runs_as_script(spec);
-    let is_forbidden = is_about_keys && spec.flags.has(NO_SCRIPT);
-    if is_forbidden || !(may_run_aside(spec) || runs_as_script(spec)) {
-        return Err("ERR This Redis command is not allowed from script");
-    }
-    if !spec.accepts(arguments.len()) {
-        return Err("ERR Wrong number of args calling Redis command from script");
-    }
-    if spec.flags.has(WRITE) && !may_write {
-        return Err("ERR Write commands are not allowed from read-only scripts.");
-    }
-    let is_foreign = |key: &[u8]| keys.binary_search_by(|own| (**own).cmp(key)).is_err();
-    let has_foreign = match spec.flags.has(MOVABLE_KEYS) || !spec.subcommands.is_empty() {
-        // If it has none, or cannot count them, that is its own affair.
-        true => keys_of(arguments).is_ok_and(|(_, named)| named.into_iter().any(is_foreign)),
-        false => spec.keys.of(arguments).any(is_foreign),
-    };
-    if has_foreign {
-        return Err("ERR Script attempted to access a key that is not among its KEYS");
-    }
-    Ok(request)
 }

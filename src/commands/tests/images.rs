@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use shards::collections::{Action, Call, Kind, push_element, push_scored};
-use shards::command::{Command, ExpireCondition, Expiry, Operation};
+use shards::command::{Command, ExpireCondition, Expiry, Operation, SetCondition};
 use shards::ids::{Index, Millis, Version};
 use shards::reply::{Replies, Token};
 use shards::request::ReadFrom;
@@ -451,4 +451,87 @@ fn a_page_of_a_list_that_is_not_sorted_is_read_however_long_that_is() {
     for options in ["LIMIT 0 0", "LIMIT 50000 1", "LIMIT 50000 1 DESC"] {
         assert_eq!(node.command(&format!("SORT k BY nosort {options}")), "*0", "{options}");
     }
+}
+
+/// Lets another client give a key a string of so many bytes.
+fn set_long(node: &mut Follower, key: &str, length: usize) {
+    let (value, condition) = (&vec![b'7'; length][..], SetCondition::Always);
+    let expiry = Expiry::Never;
+    node.other(key, Operation::Set { value, flags: 0, condition, expiry, return_old: false });
+}
+
+#[test]
+fn a_script_does_not_read_a_long_string_that_it_does_not_look_into() {
+    for (calls, reply) in [
+        ("call('EXISTS', k, k, o), call('TYPE', k), call('STRLEN', k)", ":2 +string :200000"),
+        ("call('PEXPIRE', k, 7000), call('TTL', k), call('STRLEN', k)", ":1 :7 :200000"),
+        ("call('DEL', k, o), call('GET', k), call('STRLEN', k)", ":1 $-1 :0"),
+        ("call('SET', k, 'a', 'NX'), call('SET', k, 'b'), call('GET', k)", "$-1 +OK $1 b"),
+        ("call('SET', o, 'a'), call('RENAME', o, k), call('STRLEN', k)", "+OK +OK :1"),
+    ] {
+        let mut node = Follower::new();
+        set_long(&mut node, "k", 200_000);
+        let script = format!("local call, k, o = redis.call, unpack(KEYS) return {{{calls}}}");
+        node.send(&["EVAL", &script, "2", "k", "{k}other"]);
+        assert_eq!(node.reply(), format!("*3 {reply}"), "{calls}");
+        assert!(node.read_bytes < 10_000, "{calls}: {}", node.read_bytes);
+    }
+}
+
+#[test]
+fn a_script_that_looks_into_a_long_string_sees_all_of_it_and_runs_twice_only_once() {
+    for (look, reply) in [
+        ("#redis.call('GET', k)", ":200000"),
+        ("#redis.pcall('GET', k)", ":200000"),
+        ("pcall(redis.call, 'GET', k)", ":1"),
+        ("#redis.call('MGET', o, k)[2]", ":200000"),
+        ("#redis.call('GETDEL', k)", ":200000"),
+        ("#redis.call('GETEX', k, 'EX', 7)", ":200000"),
+        ("#redis.call('SET', k, 'a', 'GET')", ":200000"),
+        ("redis.call('GETRANGE', k, 100000, 100001)", "$2 77"),
+        ("redis.call('APPEND', k, 'a')", ":200001"),
+        ("redis.call('BITOP', 'NOT', o, k)", ":200000"),
+        ("redis.call('RENAME', k, o) and redis.call('STRLEN', o)", ":200000"),
+        ("redis.call('EXPIRE', k, 7) and redis.call('BITCOUNT', k)", ":1000000"),
+    ] {
+        let mut node = Follower::new();
+        let script = format!("local k, o, n = unpack(KEYS) redis.call('INCR', n) return ({look})");
+        for (count, first_bytes) in [(1, 8 << 10), (2, 0)] {
+            set_long(&mut node, "k", 200_000);
+            node.command("DEL {k}other");
+            node.read_bytes = 0;
+            node.send(&["EVAL", &script, "3", "k", "{k}other", "{k}count"]);
+            assert_eq!(node.reply(), reply, "{look}");
+            assert_eq!(node.read_bytes / 1_000, (first_bytes + 200_000) / 1_000, "{look}");
+            assert_eq!(node.command("GET {k}count"), format!("$1 {count}"), "{look}");
+        }
+    }
+}
+
+#[test]
+fn scripts_keep_their_order_around_one_that_has_missed_a_long_string() {
+    let mut node = Follower::new();
+    set_long(&mut node, "k", 200_000);
+    for script in ["return redis.call('EXPIRE', KEYS[1], 7)", "return #redis.call('GET', KEYS[1])"]
+    {
+        node.send(&["EVAL", script, "1", "k"]);
+    }
+    assert_eq!(node.eval("return redis.call('DEL', KEYS[1])", "k"), ":1 :200000 :1");
+}
+
+#[test]
+fn a_script_removes_more_long_strings_than_it_could_read() {
+    let mut node = Follower::new();
+    let keys: Vec<_> = (0..40).map(|number| format!("{{k}}{number}")).collect();
+    let mut eval = |command: &str, count: usize| {
+        keys.iter().for_each(|key| set_long(&mut node, key, 500_000));
+        let count_text = count.to_string();
+        let mut words = vec!["EVAL", "return redis.call(ARGV[1], unpack(KEYS))", &count_text];
+        words.extend(keys[..count].iter().map(String::as_str).chain([command]));
+        node.send(&words);
+        node.reply()
+    };
+    assert_eq!(eval("DEL", 40), ":40");
+    assert_eq!(eval("MGET", 40), format!("-{}", errors::READS_TOO_MUCH));
+    assert_eq!(eval("DEL", 40), ":40", "also once it is known to look into some");
 }

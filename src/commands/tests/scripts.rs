@@ -590,3 +590,121 @@ fn no_reply_is_kept_back_for_a_script_that_may_need_a_disk() {
     assert!(rig.session.may_output_wait(Durability::Memory));
     assert!(!rig.session.may_output_wait(Durability::Fsync));
 }
+
+#[test]
+fn a_script_may_use_keys_of_its_slot_that_it_has_not_named() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    // One that is absent takes no trip of its own.
+    rig.feed(
+        b"EVAL \"return redis.call('SET', '{k}' .. redis.call('INCR', 'k'), '{k}2')\" 1 k\r\n",
+    );
+    assert_eq!([step(&mut rig), step(&mut rig)], ["k", "commit"]);
+    assert_eq!(rig.exchange(b""), b"+OK\r\n");
+    dialogue(&mut rig, &[("SET {k}2 {k}3", "+OK"), ("SET {k}3 7", "+OK")]);
+    // Each is found by the one before. With a wrong guess the script fails, or writes.
+    let last = "redis.call('GET', redis.call('GET', '{k}1'))";
+    for (script, reply) in [
+        (format!("return redis.call('GET', {last})"), "$1\r\n7\r\n"),
+        (format!("redis.call('INCR', 'k') return redis.call('INCR', {last})"), ":8\r\n"),
+        ("return redis.call('SETNX', '{k}3', 'new')".to_owned(), ":0\r\n"),
+        ("return redis.call('DEL', '{k}2', '{k}none')".to_owned(), ":1\r\n"),
+    ] {
+        assert_eq!(eval(&mut rig, &script, &["1", "k"]), reply, "{script}");
+    }
+    dialogue(&mut rig, &[("INCR k", ":3"), ("INCR {k}3", ":9"), ("EXISTS {k}2", ":0")]);
+}
+
+#[test]
+fn a_key_that_is_not_named_and_comes_to_be_meanwhile_is_not_taken_for_absent() {
+    for (call, reply) in [("'INCR', '{k}n'", ":2\r\n"), ("'EXISTS', '{k}n'", ":1\r\n")] {
+        let mut rig = Rig::new(PortKind::AnyCore);
+        rig.feed(format!("EVAL \"return redis.call({call})\" 1 k\r\n").as_bytes());
+        assert_eq!(step(&mut rig), "k");
+        increment(&mut rig, "{k}n");
+        assert_eq!(String::from_utf8_lossy(&rig.exchange(b"")), reply);
+    }
+}
+
+#[test]
+fn keys_that_are_not_named_are_bounded_and_scripts_with_many_take_turns() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    let many = "for i = 1, ARGV[1] do redis.call('INCR', '{k}' .. ARGV[2] .. i) end return 1";
+    let mut input = Vec::new();
+    for (count, name) in [("400", "a"), ("400", "b"), ("400", "a"), ("512", "c")] {
+        let words = ["EVAL", many, "1", "k", count, name].map(str::as_bytes);
+        proto::resp::encode::request(&mut input, &words);
+    }
+    let output = String::from_utf8_lossy(&rig.exchange(&input)).into_owned();
+    assert!(output.starts_with(":1\r\n:1\r\n:1\r\n-ERR"), "{output}");
+    dialogue(&mut rig, &[("INCR {k}a400", ":3"), ("INCR {k}b1", ":2"), ("EXISTS {k}c1", ":0")]);
+    let long = eval(&mut rig, "return redis.call('GET', ('{k}'):rep(30000))", &["1", "k"]);
+    assert!(long.contains("has up to 1024 bytes"), "{long}");
+    let none = eval(&mut rig, "return redis.call('GET', 'k')", &["0"]);
+    assert!(none.contains("not among its KEYS"), "{none}");
+}
+
+/// Steps until there is a reply, with `meanwhile` behind each.
+fn steps_to_reply(rig: &mut Rig, mut meanwhile: impl FnMut(&mut Rig, &str)) -> (usize, String) {
+    for steps in 0..1_000 {
+        rig.now.monotonic.0 += 1_001;
+        let asked = step(rig);
+        let output = rig.output();
+        if !output.is_empty() {
+            return (steps, String::from_utf8_lossy(&output).into_owned());
+        }
+        meanwhile(rig, &asked);
+    }
+    panic!("no reply");
+}
+
+/// With a counter `k`, and keys that are named by the first thousand numbers.
+fn with_numbered_keys() -> Rig {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    (0..1_000).for_each(|number| increment(&mut rig, &format!("{{k}}{number}")));
+    increment(&mut rig, "k");
+    rig
+}
+
+#[test]
+fn a_script_draws_the_same_member_in_each_run_so_that_its_key_can_be_read() {
+    let mut rig = with_numbered_keys();
+    (0..300).for_each(|number| _ = rig.command(&format!("SADD {{k}}set {number}")));
+    rig.feed(
+        b"EVAL \"return redis.call('INCR', '{k}' .. redis.call('SPOP', KEYS[1]))\" 1 {k}set\r\n",
+    );
+    let (steps, reply) = steps_to_reply(&mut rig, |_, _| ());
+    assert!(reply == ":2\r\n" && steps <= 5, "{reply} after {steps} steps");
+}
+
+#[test]
+fn a_script_keeps_its_claim_while_it_reads_the_key_that_a_busy_one_leads_to() {
+    let (mut rig, mut is_claimed) = (with_numbered_keys(), false);
+    rig.feed(b"EVAL \"return redis.call('INCR', '{k}' .. redis.call('GET', 'k'))\" 1 k\r\n");
+    let (steps, reply) = steps_to_reply(&mut rig, |rig, asked| {
+        is_claimed = asked.starts_with("claim") || is_claimed && asked != "release";
+        if !is_claimed {
+            increment(rig, "k");
+        }
+    });
+    assert!(reply == ":2\r\n" && steps <= 8, "{reply} after {steps} steps");
+}
+
+#[test]
+fn newcomers_do_not_spoil_the_round_that_follows_a_wrong_guess() {
+    let (mut rig, mut number) = (with_numbered_keys(), 0);
+    let mut send = |rig: &mut Rig, _: &str| {
+        number += 1;
+        rig.feed(format!("EVAL \"return redis.call('INCR', '{{k}}{number}')\" 1 k\r\n").as_bytes());
+    };
+    send(&mut rig, "");
+    let (steps, reply) = steps_to_reply(&mut rig, send);
+    assert!(reply == ":2\r\n" && steps <= 4, "{reply} after {steps} steps");
+}
+
+#[test]
+fn a_script_that_comes_to_other_keys_in_each_run_gives_up_long_before_its_deadline() {
+    let mut rig = with_numbered_keys();
+    let drawn = "for i = 1, 9 do redis.call('INCR', '{k}' .. math.random(999)) end";
+    let reply = eval(&mut rig, drawn, &["1", "k"]);
+    assert!(reply.starts_with("-TRYAGAIN the script comes to other keys"), "{reply}");
+}
