@@ -42,19 +42,27 @@ pub async fn all_shards(collector: &Collector) -> ShardsView {
     ShardsView { shards, unanswered }
 }
 
+/// What the replicas of this node hold. It has not answered if one of its cores has not.
+pub async fn own_replicas(collector: &Collector) -> ReplicasView {
+    let report = collector.report().await;
+    let unanswered = report.silent_cores().take(1).map(|_| collector.config().node.0).collect();
+    ReplicasView { replicas: collector.local_replicas(&report), unanswered }
+}
+
 /// What every replica holds, by shard and node, and who did not say.
 pub async fn all_replicas(collector: &Collector) -> ReplicasView {
-    let report = collector.report().await;
-    let mut replicas = collector.local_replicas(&report);
+    let mut all = own_replicas(collector).await;
     let others = other_nodes(collector);
     let answers =
         ask_nodes::<ReplicasView>(collector, others.clone(), "/v1/replicas?local=true").await;
-    let unanswered = unanswered(&others, &answers);
-    for (node, answer) in answers {
-        replicas.extend(answer.replicas.into_iter().filter(|replica| replica.node == node.0));
+    all.unanswered.extend(unanswered(&others, &answers));
+    for (NodeId(node), answer) in answers {
+        all.replicas.extend(answer.replicas.into_iter().filter(|replica| replica.node == node));
+        all.unanswered.extend(answer.unanswered.contains(&node).then_some(node));
     }
-    replicas.sort_by_key(|replica: &ReplicaState| (replica.shard, replica.node));
-    ReplicasView { replicas, unanswered }
+    all.replicas.sort_by_key(|replica: &ReplicaState| (replica.shard, replica.node));
+    all.unanswered.sort_unstable();
+    all
 }
 
 fn unanswered<T>(asked: &BTreeSet<NodeId>, answers: &BTreeMap<NodeId, T>) -> Vec<u16> {

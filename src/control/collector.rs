@@ -11,7 +11,7 @@ use std::time::Duration;
 use shards::contract::{LeaderView, Role, ShardStatus};
 use shards::ids::{CoreIndex, NodeId, ShardId};
 use shards::placement::Placement;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::Instant;
 
 use super::fetch::Caller;
@@ -86,7 +86,7 @@ pub struct Collector {
     caller: Caller,
     placement: Placement,
     cores: Vec<flume::Sender<ControlRequest>>,
-    state: Mutex<State>,
+    state: Arc<Mutex<State>>,
 }
 
 #[derive(Debug)]
@@ -109,14 +109,14 @@ impl Collector {
             caller: Caller::node(&config),
             config,
             cores,
-            state: Mutex::new(State {
+            state: Arc::new(Mutex::new(State {
                 latest: None,
                 sampled: None,
                 ops_per_s: BTreeMap::new(),
                 worst_now: worst.clone(),
                 worst_before: worst,
                 samples: 0,
-            }),
+            })),
         }
     }
 
@@ -143,20 +143,20 @@ impl Collector {
     /// What the cores report now, or reported just before.
     pub async fn report(&self) -> Arc<NodeReport> {
         // Who comes while another asks waits here, and finds the fresh report.
-        let mut state = self.state.lock().await;
+        let state = self.state.clone().lock_owned().await;
         if let Some((at, report)) = &state.latest
             && at.elapsed() < REUSE_TIME
         {
             return report.clone();
         }
-        self.ask(&mut state).await
+        self.ask(state).await
     }
 
     /// Looks at the counters, to tell what happened since the last look. Due each
     /// [`SAMPLE_PERIOD`].
     pub async fn sample(&self) {
+        let report = self.ask(self.state.clone().lock_owned().await).await;
         let mut state = self.state.lock().await;
-        let report = self.ask(&mut state).await;
         let now = Instant::now();
         let counts: BTreeMap<ShardId, u64> =
             report.replicas().map(|(_, status)| (status.shard, status.operations)).collect();
@@ -177,36 +177,24 @@ impl Collector {
         }
     }
 
-    async fn ask(&self, state: &mut State) -> Arc<NodeReport> {
-        let deadline = Instant::now() + CORE_DEADLINE;
-        let mut answers = Vec::with_capacity(self.cores.len());
-        for core in &self.cores {
-            let (answer, receiver) = flume::bounded(1);
-            answers.push(core.try_send(ControlRequest::Status(answer)).ok().map(|()| receiver));
-        }
-        let mut cores = Vec::with_capacity(answers.len());
-        for answer in answers {
-            let report = match answer {
-                Some(receiver) => tokio::time::timeout_at(deadline, receiver.recv_async()).await,
-                None => Ok(Err(flume::RecvError::Disconnected)),
-            };
-            cores.push(report.ok().and_then(Result::ok));
-        }
-        for (worst, report) in state.worst_now.iter_mut().zip(&cores) {
-            if let Some(CoreReport { counters, .. }) = report {
-                *worst = worst.max(Worst::from(counters));
+    /// The question goes on if its caller is ended. Otherwise each client that hangs up early would
+    /// cost the cores a report, however many there are.
+    async fn ask(&self, mut state: OwnedMutexGuard<State>) -> Arc<NodeReport> {
+        let (cores, shards) = (self.cores.clone(), usize::from(self.placement.shards()));
+        let question = tokio::spawn(async move { state.take(reports_of(&cores).await, shards) });
+        match question.await {
+            Ok(report) => report,
+            // The node stops.
+            Err(_) => {
+                self.state.lock().await.take(self.cores.iter().map(|_| None).collect(), shards)
             }
         }
-        let windows = state.worst_now.iter().zip(&state.worst_before);
-        let report = Arc::new(NodeReport {
-            leaders: newest_leaders(&cores, usize::from(self.placement.shards())),
-            cores_of: cores.iter().flatten().flat_map(|core| core.cores_of.clone()).collect(),
-            cores,
-            ops_per_s: state.ops_per_s.clone(),
-            worst: windows.map(|(now, before)| now.max(*before)).collect(),
-        });
-        state.latest = Some((Instant::now(), report.clone()));
-        report
+    }
+
+    /// The core of this node that is home to `shard`, if it has not answered.
+    pub fn silent_home(&self, report: &NodeReport, shard: ShardId) -> Option<CoreIndex> {
+        let core = self.placement.core(shard, self.cores.len() as u16);
+        report.silent_cores().find(|silent| *silent == core)
     }
 
     /// Every shard of the cluster as this node knows it: those it leads in full, of the others
@@ -317,7 +305,53 @@ impl Collector {
     }
 }
 
+/// What each core answers in time.
+async fn reports_of(cores: &[flume::Sender<ControlRequest>]) -> Vec<Option<CoreReport>> {
+    let deadline = Instant::now() + CORE_DEADLINE;
+    let mut answers = Vec::with_capacity(cores.len());
+    for core in cores {
+        let (answer, receiver) = flume::bounded(1);
+        answers.push(core.try_send(ControlRequest::Status(answer)).ok().map(|()| receiver));
+    }
+    let mut reports = Vec::with_capacity(answers.len());
+    for answer in answers {
+        let report = match answer {
+            Some(receiver) => tokio::time::timeout_at(deadline, receiver.recv_async()).await,
+            None => Ok(Err(flume::RecvError::Disconnected)),
+        };
+        reports.push(report.ok().and_then(Result::ok));
+    }
+    reports
+}
+
+impl State {
+    /// Makes the latest picture of what the cores have answered.
+    fn take(&mut self, cores: Vec<Option<CoreReport>>, shards: usize) -> Arc<NodeReport> {
+        for (worst, report) in self.worst_now.iter_mut().zip(&cores) {
+            if let Some(CoreReport { counters, .. }) = report {
+                *worst = worst.max(Worst::from(counters));
+            }
+        }
+        let windows = self.worst_now.iter().zip(&self.worst_before);
+        let report = Arc::new(NodeReport {
+            leaders: newest_leaders(&cores, shards),
+            cores_of: cores.iter().flatten().flat_map(|core| core.cores_of.clone()).collect(),
+            cores,
+            ops_per_s: self.ops_per_s.clone(),
+            worst: windows.map(|(now, before)| now.max(*before)).collect(),
+        });
+        self.latest = Some((Instant::now(), report.clone()));
+        report
+    }
+}
+
 impl NodeReport {
+    /// The cores that did not answer. What is summed over replicas lacks theirs.
+    pub fn silent_cores(&self) -> impl Iterator<Item = CoreIndex> {
+        let silent = (0..).zip(&self.cores).filter(|(_, report)| report.is_none());
+        silent.map(|(core, _)| CoreIndex(core))
+    }
+
     /// What the cores have done, for people.
     pub fn cores_view(&self) -> CoresView {
         let mut view = CoresView::default();

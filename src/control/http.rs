@@ -311,20 +311,18 @@ async fn shards(State(face): State<Arc<Face>>, Query(scope): Query<Scope>) -> Js
 }
 
 async fn replicas(State(face): State<Arc<Face>>, Query(scope): Query<Scope>) -> Json<ReplicasView> {
-    if !scope.local {
-        return Json(cluster::all_replicas(&face.collector).await);
-    }
-    let report = face.collector.report().await;
-    let replicas = face.collector.local_replicas(&report);
-    Json(ReplicasView { replicas, unanswered: Vec::new() })
+    Json(match scope.local {
+        true => cluster::own_replicas(&face.collector).await,
+        false => cluster::all_replicas(&face.collector).await,
+    })
 }
 
 async fn cores(State(face): State<Arc<Face>>) -> Json<CoresView> {
     Json(face.collector.report().await.cores_view())
 }
 
-async fn show_limits(State(face): State<Arc<Face>>) -> Json<LimitsView> {
-    Json(limits(&face.collector).await)
+async fn show_limits(State(face): State<Arc<Face>>) -> Result<Json<LimitsView>, Response> {
+    limits(&face.collector).await.map(Json).map_err(|error| failure(error.status(), error))
 }
 
 async fn change_limits(

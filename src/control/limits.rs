@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, sleep};
 
 use shards::contract::ShardStatus;
-use shards::ids::Eviction;
+use shards::ids::{CoreIndex, Eviction};
 
 use super::collector::{Collector, NodeReport, REUSE_TIME};
 use super::fetch::Wire;
@@ -26,7 +26,7 @@ const SHOWN_DEADLINE: Duration = Duration::from_secs(1);
 /// The longest answer that is read, in bytes.
 const ANSWER_BYTES_MAX: usize = 4_096;
 
-/// Why a limit was not changed, or is not known to have been.
+/// Why limits are not told, or one was not changed, or is not known to have been.
 #[derive(Debug, thiserror::Error)]
 pub enum LimitsError {
     /// The data port takes no connection.
@@ -38,15 +38,23 @@ pub enum LimitsError {
     /// No answer, or half of one.
     #[error("not every shard has agreed in time; the limit may have changed for some")]
     Unknown,
+    /// The sums of this node would lack the replicas of a core.
+    #[error("core {0} does not answer")]
+    CoreSilent(CoreIndex),
+    /// The same behind a change.
+    #[error("every shard has agreed, but core {0} of this node does not say what it holds")]
+    NotShown(CoreIndex),
 }
 
 impl LimitsError {
     /// The HTTP status that says this.
     pub fn status(&self) -> StatusCode {
         match self {
-            LimitsError::Unreachable(_) => StatusCode::SERVICE_UNAVAILABLE,
+            LimitsError::Unreachable(_) | LimitsError::CoreSilent(_) => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
             LimitsError::Refused(_) => StatusCode::BAD_REQUEST,
-            LimitsError::Unknown => StatusCode::GATEWAY_TIMEOUT,
+            LimitsError::Unknown | LimitsError::NotShown(_) => StatusCode::GATEWAY_TIMEOUT,
         }
     }
 }
@@ -56,12 +64,19 @@ fn name(eviction: Eviction) -> String {
 }
 
 /// What this node holds and may hold.
-pub async fn limits(collector: &Collector) -> LimitsView {
+///
+/// # Errors
+/// If one of its cores does not say.
+pub async fn limits(collector: &Collector) -> Result<LimitsView, LimitsError> {
     let report = collector.report().await;
-    view(collector, &report)
+    view(collector, &report).map_err(LimitsError::CoreSilent)
 }
 
-fn view(collector: &Collector, report: &NodeReport) -> LimitsView {
+/// The sums over all replicas, or a core that has not told its own.
+fn view(collector: &Collector, report: &NodeReport) -> Result<LimitsView, CoreIndex> {
+    if let Some(core) = report.silent_cores().next() {
+        return Err(core);
+    }
     let eviction = collector.config().eviction;
     let mut view =
         LimitsView { memory_bytes: 0, used_bytes: 0, evicted: 0, eviction: name(eviction) };
@@ -71,7 +86,7 @@ fn view(collector: &Collector, report: &NodeReport) -> LimitsView {
         view.evicted += status.evicted;
         view.eviction = name(status.eviction);
     }
-    view
+    Ok(view)
 }
 
 /// Changes the limit of every shard, so that a node holds at most what the wish says, or the
@@ -97,7 +112,7 @@ pub async fn set_limits(
     let answer = tokio::time::timeout(AGREEMENT_DEADLINE, ask(stream, password, wish)).await;
     let answer = answer.map_err(|_| LimitsError::Unknown)??;
     match answer.as_str() {
-        "+OK" => Ok(limits_after(collector, wish).await),
+        "+OK" => limits_after(collector, wish).await.map_err(LimitsError::NotShown),
         other => match other.strip_prefix("-ERR ") {
             Some(reason) => Err(LimitsError::Refused(reason.to_owned())),
             None => Err(LimitsError::Unknown),
@@ -107,7 +122,7 @@ pub async fn set_limits(
 
 /// What this node may hold once its replicas show what the shards have agreed on, or after
 /// [`SHOWN_DEADLINE`].
-async fn limits_after(collector: &Collector, wish: &LimitsWish) -> LimitsView {
+async fn limits_after(collector: &Collector, wish: &LimitsWish) -> Result<LimitsView, CoreIndex> {
     let replicas = collector.placement().replicas_per_node_max();
     let bytes_max = wish.memory_bytes.map(|bytes| bytes / replicas);
     let is_shown = |status: &ShardStatus| {
@@ -117,8 +132,10 @@ async fn limits_after(collector: &Collector, wish: &LimitsWish) -> LimitsView {
     let deadline = Instant::now() + SHOWN_DEADLINE;
     loop {
         let report = collector.report().await;
-        if report.replicas().all(|(_, status)| is_shown(status)) || Instant::now() >= deadline {
-            return view(collector, &report);
+        let view = view(collector, &report);
+        let is_final = view.is_ok() && report.replicas().all(|(_, status)| is_shown(status));
+        if is_final || Instant::now() >= deadline {
+            return view;
         }
         sleep(REUSE_TIME).await;
     }

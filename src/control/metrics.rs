@@ -226,7 +226,9 @@ fn write_node(
     )?;
     write_head(page, "coracle_memory_limit_bytes", Kind::Gauge, "Accounted bytes allowed.")?;
     let limit: u64 = report.replicas().map(|(_, status)| status.bytes_max).sum();
-    writeln!(page, "coracle_memory_limit_bytes {limit}")?;
+    if report.silent_cores().next().is_none() {
+        writeln!(page, "coracle_memory_limit_bytes {limit}")?;
+    }
     let name = "process_start_time_seconds";
     write_head(page, name, Kind::Gauge, "Start of the process, seconds since the epoch.")?;
     writeln!(page, "{name} {started_unix_s}")?;

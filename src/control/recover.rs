@@ -89,6 +89,9 @@ pub async fn recover(
         };
     }
     let report = collector.report().await;
+    if let Some(core) = collector.silent_home(&report, shard) {
+        return Err(TransferError::CoreSilent(core).into());
+    }
     let home = report.replicas().find(|(_, status)| status.shard == shard).map(|(core, _)| core);
     let Some(core) = home else { return Err(TransferError::NotLeader(shard).into()) };
     command(collector, core, AdminCommand::Recover { shard }).await?;

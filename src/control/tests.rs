@@ -344,6 +344,40 @@ fn replicas_are_listed_with_their_digests() {
 }
 
 #[test]
+fn what_a_silent_core_has_not_said_is_not_taken_for_nothing() {
+    let cluster = cluster();
+    locked(&cluster.script).silent = Some((NodeId(1), CoreIndex(0)));
+    let deadline = Instant::now() + DEADLINE;
+    while cluster.view::<CoresView>(1, "/v1/cores").unanswered.is_empty() {
+        assert!(Instant::now() < deadline, "the silence must show");
+    }
+    for node in 1..=NODES {
+        assert_eq!(cluster.view::<ReplicasView>(node, "/v1/replicas").unanswered, [1]);
+    }
+    assert!(!cluster.get(1, "/metrics").1.contains("\ncoracle_memory_limit_bytes "));
+    let transfer = cluster.post(1, "/v1/shards/0/transfer", r#"{"to":2}"#);
+    for (status, body) in [cluster.get(1, "/v1/limits"), transfer] {
+        assert!(status == 503 && body.contains("core 0 does not answer"), "{status} {body}");
+    }
+}
+
+#[test]
+fn who_hangs_up_before_the_cores_have_answered_leaves_the_question_to_the_next() {
+    let (core, requests) = flume::bounded(CONTROL_QUEUE_MAX);
+    let collector = collector::Collector::new(config(1, 7_480), vec![core]);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.expect("a runtime").block_on(async {
+        let first = tokio::select! {
+            request = requests.recv_async() => request,
+            _ = collector.report() => panic!("there is no report without the core"),
+        };
+        let Ok(ControlRequest::Status(answer)) = first else { panic!("the core is asked") };
+        let said = answer.try_send(report(collector.config(), CoreIndex(0), &Script::default()));
+        assert!(said.is_ok(), "nobody takes its report");
+    });
+}
+
+#[test]
 fn a_transfer_reaches_the_leader_from_any_node() {
     let cluster = cluster();
     let (status, body) = cluster.post(1, "/v1/shards/1/transfer", r#"{"to":1}"#);

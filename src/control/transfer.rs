@@ -125,10 +125,15 @@ pub async fn transfer(
         }
         return wait_for_leader(collector, shard, to).await;
     }
-    match (report.leader(shard).leader, hop) {
+    let (leader, own) = (report.leader(shard).leader, collector.config().node);
+    let may_lead = placement.rank(shard, own).is_some() && leader.is_none_or(|node| node == own);
+    if let Some(core) = collector.silent_home(&report, shard).filter(|_| may_lead) {
+        return Err(TransferError::CoreSilent(core));
+    }
+    match (leader, hop) {
         (_, Hop::Last) => Err(TransferError::NotLeader(shard)),
         (None, _) => Err(TransferError::NoLeader(shard)),
-        (Some(node), _) if node == collector.config().node => Err(TransferError::NotLeader(shard)),
+        (Some(node), _) if node == own => Err(TransferError::NotLeader(shard)),
         (Some(node), Hop::First) => {
             let path = format!("/v1/shards/{shard}/transfer?forwarded=true");
             pass_on(collector, &path, &wish, node).await

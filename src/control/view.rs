@@ -164,7 +164,7 @@ impl RoleView {
 pub struct ReplicasView {
     /// The replicas of the nodes that answered, by shard and node.
     pub replicas: Vec<ReplicaState>,
-    /// Nodes that did not answer in time.
+    /// Nodes that did not answer in time, or not for all their cores.
     pub unanswered: Vec<u16>,
 }
 
