@@ -407,7 +407,11 @@ impl Client {
             let Some(address) = target else {
                 self.map_wanted = true;
                 let text = "the cluster map names no server for the slot".into();
-                batch.again(index, now, Error::Refused { class: Class::NotDone, text });
+                batch.again(
+                    index,
+                    now,
+                    Error::Refused { class: Class::NotDone, text, transient: true },
+                );
                 continue;
             };
             let link = match failed.get(&address) {
@@ -672,7 +676,11 @@ fn verdict(job: &Job<'_>, answer: Answer<'_>, server: &Address) -> Verdict {
             }
             if job.redirects >= REDIRECTS_MAX {
                 let text = format!("redirected more than {REDIRECTS_MAX} times");
-                return Verdict::Again(Error::Refused { class: Class::NotDone, text });
+                return Verdict::Again(Error::Refused {
+                    class: Class::NotDone,
+                    text,
+                    transient: true,
+                });
             }
             Verdict::Redirected(redirect)
         }
@@ -683,7 +691,7 @@ fn verdict(job: &Job<'_>, answer: Answer<'_>, server: &Address) -> Verdict {
                 return Verdict::Finished(Err(Error::NotAdmitted { address, text }));
             }
             let class = if job.command.is_read() { Class::NotDone } else { refusal.class };
-            let error = Error::Refused { class, text };
+            let error = Error::Refused { class, text, transient: refusal.transient };
             if refusal.transient && class == Class::NotDone {
                 Verdict::Again(error)
             } else {

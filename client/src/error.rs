@@ -76,6 +76,8 @@ pub enum Error {
         class: Class,
         /// The server's words, its code first.
         text: String,
+        /// Whether the same request may succeed a little later.
+        transient: bool,
     },
     /// The server's bytes are no reply, or not the reply to this request.
     #[error("the reply is malformed: {reason} ({class})")]

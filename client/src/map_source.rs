@@ -17,7 +17,7 @@ use crate::channel::ANSWER_BYTES_MAX;
 use crate::cluster_map::{ClusterMap, MapError};
 use crate::error::{Class, Error};
 use crate::picker::ReadFrom;
-use crate::wire::{CLUSTER_SLOTS, Decoded, Protocol};
+use crate::wire::{Answer, CLUSTER_SLOTS, Decoded, Protocol};
 
 /// How long a server may be silent before the next one is asked. It holds for each step and not
 /// for their sum: TLS needs several trips, which are long to a distant server.
@@ -60,7 +60,7 @@ fn fetch_map_with(
         match fetch_map_from(address, access, read_from, patience) {
             Ok(map) if map.servers().is_empty() => {
                 let text = format!("{address} knows no server of any slot");
-                last = Error::Refused { class: Class::NotDone, text };
+                last = Error::Refused { class: Class::NotDone, text, transient: true };
             }
             Ok(map) => return Ok(map),
             Err(error) => last = error,
@@ -83,8 +83,16 @@ pub fn check_read_from(
     let Some(greeting) = read_from.greeting() else { return Ok(()) };
     let reply = converse(address, access, &[greeting], Patience { deadline, clock: Instant::now })?;
     let Some(text) = reply.strip_prefix(b"-") else { return Ok(()) };
-    let text = String::from_utf8_lossy(text.trim_ascii_end()).into_owned();
-    Err(Error::Refused { class: Class::NotDone, text })
+    Err(refusal(String::from_utf8_lossy(text.trim_ascii_end()).into_owned(), &reply))
+}
+
+/// The error for a reply in RESP that is one, with this text.
+fn refusal(text: String, reply: &[u8]) -> Error {
+    let transient = matches!(
+        Protocol::Resp.decode(reply),
+        Ok(Decoded::Answer { answer: Answer::Refused(refusal), .. }) if refusal.transient
+    );
+    Error::Refused { class: Class::NotDone, text, transient }
 }
 
 /// Asks one server.
@@ -100,7 +108,7 @@ fn fetch_map_from(
         MapError::Refused(text) if text.starts_with("NOAUTH") => {
             Error::NotAdmitted { address: address.clone(), text }
         }
-        MapError::Refused(text) => Error::Refused { class: Class::NotDone, text },
+        MapError::Refused(text) => refusal(text, &reply),
         other => Error::Protocol { reason: other.to_string(), class: Class::NotDone },
     })
 }

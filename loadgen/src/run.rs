@@ -208,20 +208,27 @@ fn read_once(
 /// Sees whether a server lets replicas read, if they are to. A report would otherwise be of other
 /// reads than it says, or of none.
 fn probe_read_from(options: &Options, address: &Address) -> Result<(), Error> {
-    let is_refusal = |error: &client::Error| matches!(error, client::Error::Refused { .. });
+    const PAUSE: Duration = Duration::from_millis(50);
+    let is_busy = |error: &_| matches!(error, client::Error::Refused { transient: true, .. });
     let refusal = match options.mode.protocol() {
         None => None,
         Some(_) if options.read_from == ReadFrom::Leader => None,
-        // Of a cluster not all have to be there.
         Some(Protocol::Resp) => {
             let deadline = Instant::now() + PROBE_MAX;
-            let checked = check_read_from(address, &options.access, options.read_from, deadline);
-            checked.err().filter(is_refusal)
+            let check = || check_read_from(address, &options.access, options.read_from, deadline);
+            let mut checked = check();
+            // The connections of a run would not notice that their wish was refused.
+            while checked.as_ref().is_err_and(is_busy) && Instant::now() + 2 * PAUSE < deadline {
+                std::thread::sleep(PAUSE);
+                checked = check();
+            }
+            // Of a cluster not all have to be there.
+            checked.err().filter(|error| matches!(error, client::Error::Refused { .. }))
         }
-        // Who does not know frame extras cannot answer at all.
+        // Who does not know frame extras refuses them, or cannot answer at all.
         Some(Protocol::Binary) => {
             let read = read_once(options, address, Protocol::Binary, options.read_from);
-            read.err().filter(|error| !is_refusal(error))
+            read.err().filter(|error| !is_busy(error))
         }
     };
     let Some(error) = refusal else { return Ok(()) };

@@ -160,3 +160,26 @@ fn a_server_that_has_no_replicas_read_is_not_measured_as_if_it_had() {
         }
     }
 }
+
+#[test]
+fn a_server_that_is_busy_for_a_moment_is_asked_again_whether_replicas_read() {
+    let (store, was_asked) = (Store::default(), AtomicBool::new(false));
+    let server = Server::new(move |arguments| match is(arguments, "READONLY") {
+        true if was_asked.swap(true, Ordering::Relaxed) => Act::Say(b"+OK\r\n".to_vec()),
+        true => Act::Say(b"-BUSY a script runs\r\n".to_vec()),
+        false => Act::Say(store.reply(arguments)),
+    });
+    let (read_from, requests) = (client::ReadFrom::Stale, Some(100));
+    measure(Options { read_from, requests, ..options(&server, Mode::Resp) });
+}
+
+#[test]
+fn a_binary_server_that_refuses_reads_from_replicas_for_good_is_not_measured() {
+    let server = Server::binary(|_, echo, output| {
+        echo.error(output, Status::UNKNOWN_FRAME_EXTRA, b"");
+    });
+    let (read_from, requests) = (client::ReadFrom::Stale, Some(100));
+    let options = Options { read_from, requests, ..options(&server, Mode::Binary) };
+    let error = run(options, &mut |_| {}).expect_err("no run");
+    assert!(error.to_string().contains("--read-from"), "{error}");
+}
