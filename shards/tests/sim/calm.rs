@@ -41,3 +41,16 @@ fn cores_put_out_the_same_bytes_whether_ticks_pass_calm_followers_by_or_not() {
     let different: Vec<_> = (first..first + count).filter(differs).collect();
     assert_eq!(different, [], "seeds that play differently");
 }
+
+#[test]
+fn many_small_stores_on_a_quiet_core_are_scrubbed_as_fast_as_few_large_ones() {
+    const SHARDS: u16 = 96;
+    let options = Options { shards: SHARDS, scrub_pass_min: 0, ..quiet() };
+    let mut stage = crate::laggards::Play::scrubbed(options, 12, 16 << 20).stage;
+    let passes = |stage: &Stage| {
+        stage.world.seat(at(1)).map_or(0, |seat| seat.core.care_counts().scrub_passes)
+    };
+    let before = passes(&stage);
+    stage.pass(2 * SECOND).expect("no violation");
+    assert!(passes(&stage) - before >= u64::from(SHARDS), "{}", passes(&stage) - before);
+}

@@ -497,16 +497,3 @@ fn replay_of_damaged_memory() {
         panic!("seed {seed}: {violation}");
     }
 }
-
-#[test]
-fn many_small_stores_on_a_quiet_core_are_scrubbed_as_fast_as_few_large_ones() {
-    const SHARDS: u16 = 96;
-    let options = Options { shards: SHARDS, scrub_pass_min: 0, ..quiet() };
-    let mut stage = crate::laggards::Play::scrubbed(options, 12, 16 << 20).stage;
-    let passes = |stage: &Stage| {
-        stage.world.seat(at(1)).map_or(0, |seat| seat.core.care_counts().scrub_passes)
-    };
-    let before = passes(&stage);
-    stage.pass(2 * SECOND).expect("no violation");
-    assert!(passes(&stage) - before >= u64::from(SHARDS), "{}", passes(&stage) - before);
-}
