@@ -156,7 +156,7 @@ pub struct Job {
     pub program: Program,
     /// Its keys, in ascending order: each that a script names is looked up among them.
     pub keys: Vec<Rc<[u8]>>,
-    /// The [others](super::calls) that it has used when it ran last.
+    /// The [others](super::calls) that it has used when it ran last, in ascending order.
     pub unnamed: Vec<Rc<[u8]>>,
     /// In how many runs it has guessed at one.
     pub guessing_runs: u32,
@@ -171,6 +171,12 @@ pub struct Job {
 impl Job {
     fn all_keys(&self) -> impl Iterator<Item = &Rc<[u8]>> {
         self.keys.iter().chain(&self.unnamed)
+    }
+
+    /// Whether a key was read that it has not used when it ran last.
+    fn leaves_unused(&self, found: &[Found]) -> bool {
+        let has = |keys: &[Rc<[u8]>], found: &Found| keys.binary_search(&found.key).is_ok();
+        !found.iter().all(|found| has(&self.keys, found) || has(&self.unnamed, found))
     }
 
     fn key_count(&self) -> usize {
@@ -700,7 +706,10 @@ impl Line {
         let (effects, outcomes, spare) = stage.finish(context);
         rounds.spare = Some(Box::new(spare));
         self.has_guessed = !guessed.is_empty();
-        if self.has_guessed && self.has_claim && self.rereads < REREADS_MAX {
+        // The next run may make up as many keys again.
+        let has_room = found.len() + 2 * guessed.len() + outcomes.len() <= TRANSACTION_COMMANDS_MAX;
+        let may_reread = self.has_claim && self.rereads < REREADS_MAX && has_room;
+        if self.has_guessed && may_reread && !played.is_empty() {
             found.extend(guessed.into_iter().map(Found::unknown));
             return self.reread(shard, found, context);
         }
@@ -729,7 +738,9 @@ impl Line {
         context: &mut SessionContext<'_>,
     ) {
         if effects.is_empty() && (!self.has_several_keys() || self.moment.has(found)) {
-            self.losses = 0;
+            if !played.is_empty() {
+                self.losses = 0;
+            }
             for (job, played) in self.jobs.drain(..).zip(played) {
                 rounds.end(job, played.reply, played.calls);
             }
@@ -808,11 +819,17 @@ impl Line {
                     break;
                 }
                 Err(Failure::TooLarge) if place > 0 => break,
+                // Keys of other scripts, or of its former runs, have taken the room.
+                Err(Failure::TooLarge) if job.leaves_unused(stage.found) => {
+                    job.unnamed.retain(|key| !stage.unnamed.guessed.contains(key));
+                    self.scripts_max = Some(1);
+                    break;
+                }
                 Err(Failure::TooLarge) => (error_reply(errors::TRANSACTION_TOO_LARGE), Vec::new()),
             };
             played.push(Played { reply, calls, from, to: stage.mark() });
         }
-        if !self.has_missed_string {
+        if !self.has_missed_string && !played.is_empty() {
             self.width = (played.len() < self.jobs.len()).then_some(played.len());
         }
         self.begin_anew(played.len());

@@ -84,7 +84,8 @@ pub enum Failure {
 
 /// See the module's description.
 pub struct Stage<'f> {
-    found: &'f [Found],
+    /// What was read.
+    pub(super) found: &'f [Found],
     /// The keys that scripts have used beside their own.
     pub(super) unnamed: Unnamed,
     store: Store,

@@ -708,3 +708,20 @@ fn a_script_that_comes_to_other_keys_in_each_run_gives_up_long_before_its_deadli
     let reply = eval(&mut rig, drawn, &["1", "k"]);
     assert!(reply.starts_with("-TRYAGAIN the script comes to other keys"), "{reply}");
 }
+
+#[test]
+fn keys_that_a_script_has_made_up_in_lost_runs_take_no_room_from_the_next() {
+    for count in [150, 220, 400, 511] {
+        let (mut rig, mut is_claimed) = (Rig::new(PortKind::AnyCore), false);
+        let script = "local name = '{k}' .. math.random() redis.call('INCR', 'k') \
+                      for i = 1, ARGV[1] do redis.call('INCR', name .. ':' .. i) end return 7";
+        rig.feed(format!("EVAL \"{script}\" 1 k {count}\r\n").as_bytes());
+        let (_, reply) = steps_to_reply(&mut rig, |rig, asked| {
+            is_claimed = asked.contains("claim") || is_claimed && asked != "release";
+            if !is_claimed {
+                increment(rig, "k");
+            }
+        });
+        assert_eq!(reply, ":7\r\n", "{count} keys");
+    }
+}
