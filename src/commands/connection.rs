@@ -160,6 +160,9 @@ pub(super) fn client_set_info(execution: &mut Execution<'_, '_>, arguments: Argu
                 let field = if is_name { &mut client.library } else { &mut client.library_version };
                 value.clone_into(field);
             }
+            if is_name {
+                execution.connection.note_library(value);
+            }
             execution.ok();
         }
     }

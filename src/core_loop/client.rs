@@ -321,13 +321,16 @@ impl Client {
         self.resume.poll(context)
     }
 
-    /// Lets responses say how long their requests were here, where the client has asked for that.
-    /// It comes before every write. All connections of a turn share one look at the clock, `now`,
-    /// which is read by the first that needs it.
-    pub fn fill_in_times(&mut self, now: &mut Option<Nanos>) {
+    /// Puts into replies what is known only when they leave, such as how long their requests were
+    /// here. It comes before every write. All connections of a turn share one look at the clock,
+    /// `now`, which is read by the first that needs it.
+    pub fn finish_output(&mut self, now: &mut Option<Nanos>) {
         if self.session.wants_times() {
             self.session.fill_in_times(*now.get_or_insert_with(|| clock::now().monotonic));
         }
+        self.session.forestall_resending(|| {
+            !self.input.is_empty() || self.held.is_some() || self.stream.unread_bytes() > 0
+        });
     }
 
     /// Whether there is something to send.

@@ -336,7 +336,7 @@ impl State {
         for &id in &dirty {
             let Some(client) = self.clients.get_mut(id) else { continue };
             client.is_dirty = false;
-            client.fill_in_times(&mut now);
+            client.finish_output(&mut now);
         }
         let together = if dirty.len() >= SOCKETS_MIN { &dirty[..] } else { &[] };
         let sends = together.iter().filter_map(|&id| self.clients.get(id)?.first_send());
@@ -366,7 +366,7 @@ impl State {
             client.break_off();
             return Flushed::Done;
         }
-        client.fill_in_times(&mut None);
+        client.finish_output(&mut None);
         let flushed = client.flush_rest(&mut self.buffers, &mut self.counters.client_bytes_out);
         self.pushed_bytes -= client.release_pushed_bytes();
         client.go_on(&mut self.batch);

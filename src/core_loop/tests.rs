@@ -5,6 +5,7 @@ mod handshakes;
 mod links;
 mod messages;
 mod overload;
+mod resent_pipelines;
 mod scripts;
 
 use std::io::{Read, Write};

@@ -11,6 +11,7 @@ use crate::session::clients::{Client, ClientDirectory, ClientSlot};
 use crate::session::errand::Errand;
 use crate::session::pipelined::Pipelined;
 use crate::session::replies::{CoreReads, ReplyQueue};
+use crate::session::resent_pipelines::Resending;
 use crate::session::scripts::OwnScripts;
 
 /// Which kind of listener a connection came in at.
@@ -81,6 +82,8 @@ pub struct Connection {
     pub is_refusing: bool,
     /// Whether there was nothing when it last came to take something and wait for it.
     pub has_waited: bool,
+    /// What a refusal makes its client send again.
+    pub(super) resending: Resending,
 }
 
 impl Connection {
@@ -106,6 +109,7 @@ impl Connection {
             transaction: None,
             is_refusing: false,
             has_waited: false,
+            resending: Resending::Never,
         }
     }
 

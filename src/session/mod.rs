@@ -25,6 +25,7 @@ pub mod long_writes;
 mod pipelined;
 pub mod recent_limits;
 pub mod replies;
+mod resent_pipelines;
 pub mod resp;
 pub mod scripts;
 
@@ -136,6 +137,7 @@ impl Session {
             };
         }
         self.connection.replies.begin_input();
+        self.connection.note_start_of_pipeline();
         let mut consumed = 0;
         loop {
             let rest = input.get(consumed..).unwrap_or_default();

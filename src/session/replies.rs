@@ -211,9 +211,14 @@ impl ReplyQueue {
         ReplyQueue { connection, share, ..ReplyQueue::default() }
     }
 
+    /// Whether every request is answered, and every reply is sent.
+    pub fn is_idle(&self) -> bool {
+        self.slots.is_empty() && self.output().is_empty()
+    }
+
     /// Notes that requests are about to be taken which have come together.
     pub fn begin_input(&mut self) {
-        if self.slots.is_empty() && self.output().is_empty() {
+        if self.is_idle() {
             self.unsent_since_us = self.share.now_us();
         }
     }
@@ -859,6 +864,11 @@ impl ReplyQueue {
     /// What is to be sent next. There may be more behind it.
     pub fn output(&self) -> &[u8] {
         self.output.ready()
+    }
+
+    /// The same, to be changed.
+    pub fn output_mut(&mut self) -> &mut [u8] {
+        self.output.ready_mut()
     }
 
     /// Drops the first `count` bytes of [`output`](Self::output), which have been sent.

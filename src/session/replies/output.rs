@@ -80,6 +80,11 @@ impl Output {
         self.earlier.front().unwrap_or(&self.last)
     }
 
+    /// The same, to be changed.
+    pub fn ready_mut(&mut self) -> &mut [u8] {
+        self.earlier.front_mut().unwrap_or(&mut self.last)
+    }
+
     /// Drops the first `count` bytes of what is [`ready`](Self::ready).
     pub fn consume(&mut self, count: usize, buffers: &mut BufferPool) {
         self.finished = self.finished.saturating_sub(count);
