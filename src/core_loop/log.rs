@@ -120,7 +120,8 @@ pub async fn write_log(shared: Rc<Shared>, mut writer: LogWriter) {
                 None => break,
                 Some(DiskOperation::Release { before }) => writer.release(before),
                 Some(DiskOperation::Write { id, segment, segment_bytes, offset, bytes }) => {
-                    let write = LogWrite { segment, segment_bytes, offset, bytes: &bytes };
+                    let bytes = Rc::new(bytes);
+                    let write = LogWrite { segment, segment_bytes, offset, bytes: bytes.clone() };
                     shared.gate.close();
                     let result = shared.measured(writer.write(write)).await;
                     if shared.gate.end_write() {
@@ -128,6 +129,8 @@ pub async fn write_log(shared: Rc<Shared>, mut writer: LogWriter) {
                         shared.sockets.look(Duration::ZERO);
                     }
                     let has_failed = result.is_err();
+                    // The ring keeps them if it does not know what has become of a write.
+                    let bytes = Rc::into_inner(bytes).unwrap_or_default();
                     shared.state.borrow_mut().log_written(id, bytes, result);
                     if has_failed {
                         // The core hears of no new leader to which it could send them, and those

@@ -8,6 +8,7 @@ use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
+use std::rc::Rc;
 
 use shards::wal::BLOCK_BYTES;
 
@@ -38,19 +39,17 @@ impl SegmentFile {
     ///
     /// # Errors
     /// What the operating system says. What the file then holds is unknown.
-    pub async fn write(&self, ring: &DiskRing, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let mut at = offset;
-        let mut left = bytes;
-        while !left.is_empty() {
-            let piece = &left[..left.len().min(WRITE_BYTES_MAX)];
-            let written = ring.write(&self.0, at, piece).await?;
+    pub async fn write(&self, ring: &DiskRing, offset: u64, bytes: &Rc<Vec<u8>>) -> io::Result<()> {
+        let mut done = 0;
+        while done < bytes.len() {
+            let piece = done..bytes.len().min(done + WRITE_BYTES_MAX);
+            let written = ring.write(&self.0, offset + done as u64, bytes, piece).await?;
             // A part of a block could not be continued: direct writes begin at blocks.
             let whole = written - written % BLOCK_BYTES;
             if whole == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
-            at += whole as u64;
-            left = left.get(whole..).unwrap_or_default();
+            done += whole;
         }
         Ok(())
     }

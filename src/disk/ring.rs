@@ -5,13 +5,17 @@
 //! submitted at once, and its descriptor is in the set that the core sleeps on anyway. While there
 //! is nothing but the write to wait for, [`wait`](DiskRing::wait) does so with a single call.
 //!
-//! Invariant: from a write's submission to its end the buffer belongs to the kernel. A ring that is
+//! Direct writes need memory that begins at a block. The allocator gives that to buffers of 16 KiB
+//! and more without being asked, and they are written from where they lie. Others are copied.
+//!
+//! Invariant: from a write's submission to its end its memory belongs to the kernel. A ring that is
 //! dropped in between leaves it behind for good, since nothing says when the kernel is done with
 //! it.
 
 use std::cell::RefCell;
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 use std::rc::Rc;
 use std::time::Duration;
@@ -44,7 +48,9 @@ pub struct DiskRing {
 
 struct Inner {
     ring: IoUring,
-    /// What is being written, aligned as direct writes have to be.
+    /// What is being written, if that is aligned as direct writes have to be,
+    shared: Option<Rc<Vec<u8>>>,
+    /// and a copy of it otherwise.
     buffer: Vec<Block>,
     /// Writes since the last one of more than [`KEPT_BLOCKS`].
     short_writes: u32,
@@ -74,9 +80,26 @@ impl Inner {
         }
     }
 
+    /// Where aligned memory begins that has this `range` of `bytes`, and that stays as it is until
+    /// the end of the write is taken.
+    fn hold(&mut self, bytes: &Rc<Vec<u8>>, range: Range<usize>) -> *const u8 {
+        let piece = &bytes[range];
+        if piece.as_ptr().cast::<Block>().is_aligned() {
+            self.shared = Some(bytes.clone());
+            self.fit_buffer(0);
+            return piece.as_ptr();
+        }
+        self.fit_buffer(piece.len() / BLOCK_BYTES);
+        for (block, bytes) in self.buffer.iter_mut().zip(piece.chunks_exact(BLOCK_BYTES)) {
+            block.0.copy_from_slice(bytes);
+        }
+        self.buffer.as_ptr().cast()
+    }
+
     /// Whether the write has ended, and what it came to.
     fn take_end(&mut self) -> Option<io::Result<usize>> {
         let end = self.ring.completion().next()?;
+        self.shared = None;
         self.is_under_way = false;
         Some(match usize::try_from(end.result()) {
             Ok(written) => Ok(written),
@@ -92,22 +115,29 @@ impl DiskRing {
     /// If the kernel gives none.
     pub fn new(set: &Rc<ReadySet>) -> io::Result<Rc<Self>> {
         let ring = IoUring::new(ENTRIES)?;
-        let inner = Inner { ring, buffer: Vec::new(), short_writes: 0, is_under_way: false };
+        let (shared, buffer) = (None, Vec::new());
+        let inner = Inner { ring, shared, buffer, short_writes: 0, is_under_way: false };
         let registration = set.register(inner.descriptor())?;
         Ok(Rc::new(DiskRing { inner: RefCell::new(inner), registration }))
     }
 
-    /// Writes some of `bytes`, which are whole blocks and at most [`WRITE_BYTES_MAX`], at `offset`.
-    /// Returns how many when the kernel says that they are written, which with a file opened for
-    /// synchronous writes means durable.
+    /// Writes some of this `range` of `bytes`, which is whole blocks and at most
+    /// [`WRITE_BYTES_MAX`], at `offset`. Returns how many when the kernel says that they are
+    /// written, which with a file opened for synchronous writes means durable.
     ///
     /// # Errors
     /// What the operating system says.
     ///
     /// # Panics
-    /// If `bytes` are not what they should be, or another write is under way.
-    pub async fn write(&self, file: &File, offset: u64, bytes: &[u8]) -> io::Result<usize> {
-        self.begin(file, offset, bytes)?;
+    /// If `range` is not what it should be, or another write is under way.
+    pub async fn write(
+        &self,
+        file: &File,
+        offset: u64,
+        bytes: &Rc<Vec<u8>>,
+        range: Range<usize>,
+    ) -> io::Result<usize> {
+        self.begin(file, offset, bytes, range)?;
         loop {
             if let Some(end) = self.inner.borrow_mut().take_end() {
                 return end;
@@ -148,19 +178,20 @@ impl DiskRing {
         self.inner.borrow().is_under_way
     }
 
-    fn begin(&self, file: &File, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    fn begin(
+        &self,
+        file: &File,
+        offset: u64,
+        bytes: &Rc<Vec<u8>>,
+        range: Range<usize>,
+    ) -> io::Result<()> {
         let mut inner = self.inner.borrow_mut();
-        let inner = &mut *inner;
+        let (inner, length) = (&mut *inner, range.len());
         assert!(!inner.is_under_way, "one write at a time");
-        assert!(bytes.len() <= WRITE_BYTES_MAX && bytes.len().is_multiple_of(BLOCK_BYTES));
-        let blocks = bytes.len() / BLOCK_BYTES;
-        inner.fit_buffer(blocks);
-        for (block, bytes) in inner.buffer.iter_mut().zip(bytes.chunks_exact(BLOCK_BYTES)) {
-            block.0.copy_from_slice(bytes);
-        }
-        let (descriptor, start) = (types::Fd(file.as_raw_fd()), inner.buffer.as_ptr().cast());
-        let write = opcode::Write::new(descriptor, start, bytes.len() as u32).offset(offset);
-        // SAFETY: the buffer is as long as the write, and neither changes nor goes away until the
+        assert!(length <= WRITE_BYTES_MAX && length.is_multiple_of(BLOCK_BYTES));
+        let (descriptor, start) = (types::Fd(file.as_raw_fd()), inner.hold(bytes, range));
+        let write = opcode::Write::new(descriptor, start, length as u32).offset(offset);
+        // SAFETY: what is held is as long as the write, and neither changes nor goes away until the
         // write has ended. The file is open until the kernel has taken the request, below, and
         // is kept open by the kernel from then on.
         let pushed = unsafe { inner.ring.submission().push(&write.build()) };
@@ -180,7 +211,7 @@ impl Drop for DiskRing {
     fn drop(&mut self) {
         let inner = self.inner.get_mut();
         if inner.is_under_way {
-            std::mem::forget(std::mem::take(&mut inner.buffer));
+            std::mem::forget((inner.shared.take(), std::mem::take(&mut inner.buffer)));
         }
     }
 }
@@ -188,5 +219,39 @@ impl Drop for DiskRing {
 impl std::fmt::Debug for DiskRing {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.debug_struct("DiskRing").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::file::open_direct;
+    use crate::net::runtime::{ExecutorSettings, start_executor};
+
+    #[test]
+    fn aligned_memory_is_written_as_it_lies_and_other_memory_from_a_copy() {
+        let test = || async {
+            let directory = tempfile::tempdir().expect("a directory");
+            let path = directory.path().join("segment");
+            File::create(&path).expect("a file");
+            let file = open_direct(&path, libc::O_DSYNC).expect("the file");
+            let ring = DiskRing::new(&ReadySet::attended()).expect("a ring");
+            let bytes =
+                Rc::new((0..4 * BLOCK_BYTES).map(|at| (at % 251) as u8).collect::<Vec<_>>());
+            let aligned = bytes.as_ptr().align_offset(BLOCK_BYTES);
+            for (start, copied_blocks) in [(aligned, 0), (aligned + 1, 2)] {
+                let range = start..start + 2 * BLOCK_BYTES;
+                let written = ring.write(&file, 0, &bytes, range.clone()).await.expect("a write");
+                assert_eq!(written, range.len());
+                assert!(std::fs::read(&path).expect("the file") == bytes[range]);
+                assert_eq!(ring.inner.borrow().buffer.len(), copied_blocks);
+                assert_eq!(Rc::strong_count(&bytes), 1, "its memory is free for the next frame");
+            }
+            ring.begin(&file, 0, &bytes, aligned..aligned + BLOCK_BYTES).expect("a write");
+            drop(ring);
+            assert_eq!(Rc::strong_count(&bytes), 2, "the kernel may still read it");
+        };
+        let settings = ExecutorSettings { name: "disk-test".into(), cpu: None };
+        start_executor(&settings, test).expect("an executor").join().expect("the test holds");
     }
 }

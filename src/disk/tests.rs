@@ -45,8 +45,8 @@ fn with_writer<T: Send + 'static>(
     executor.expect("an executor").join().expect("it ends")
 }
 
-fn block(segment: u64, offset: u64, bytes: &[u8]) -> LogWrite<'_> {
-    LogWrite { segment, segment_bytes: BYTES, offset, bytes }
+fn block(segment: u64, offset: u64, bytes: &[u8]) -> LogWrite {
+    LogWrite { segment, segment_bytes: BYTES, offset, bytes: bytes.to_vec().into() }
 }
 
 fn path(directory: &Path, number: u64) -> PathBuf {
@@ -123,7 +123,8 @@ fn a_write_longer_than_a_piece_or_a_segment_is_whole() {
     let expected = bytes.clone();
     with_writer(directory.path(), async move |mut writer| {
         let segment_bytes = bytes.len() as u64 + BLOCK;
-        let long = LogWrite { segment: 2, segment_bytes, offset: BLOCK, bytes: &bytes };
+        let long =
+            LogWrite { segment: 2, segment_bytes, offset: BLOCK, bytes: bytes.clone().into() };
         writer.write(block(1, 0, &bytes[..BLOCK as usize])).await.expect("a write");
         writer.write(long).await.expect("a long write");
         writer.write(block(3, 0, &bytes[..BLOCK as usize])).await.expect("a write");
@@ -163,7 +164,9 @@ fn a_failed_write_is_told() {
         writer.write(block(1, BLOCK, &bytes)).await.expect_err("it cannot be written");
         // Nor does a write past what the segment was made for pass for a success.
         let file = SegmentFile::open(&path(&home, 1)).expect("the file");
-        file.write(&writer.ring(), 1, &bytes).await.expect_err("direct writes begin at blocks");
+        file.write(&writer.ring(), 1, &bytes.into())
+            .await
+            .expect_err("direct writes begin at blocks");
     });
 }
 

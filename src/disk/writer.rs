@@ -78,16 +78,16 @@ pub struct LogWriter {
 }
 
 /// A write: whole blocks at a place in a segment.
-#[derive(Clone, Copy, Debug)]
-pub struct LogWrite<'a> {
+#[derive(Clone, Debug)]
+pub struct LogWrite {
     /// Number of the segment.
     pub segment: u64,
     /// Its length in bytes, with which it is made unless it is there.
     pub segment_bytes: u64,
     /// Where in the segment.
     pub offset: u64,
-    /// What.
-    pub bytes: &'a [u8],
+    /// What. It is shared with the kernel until the write has ended.
+    pub bytes: Rc<Vec<u8>>,
 }
 
 impl LogWriter {
@@ -130,14 +130,14 @@ impl LogWriter {
     ///
     /// # Errors
     /// If it failed. The log must not be written again.
-    pub async fn write(&mut self, write: LogWrite<'_>) -> io::Result<u64> {
+    pub async fn write(&mut self, write: LogWrite) -> io::Result<u64> {
         self.turn_to(write.segment, write.segment_bytes).await?;
         let Some((_, file)) = &self.current else {
             return Err(io::Error::other("the segment is not open"));
         };
         self.writes += 1;
         let began = Instant::now();
-        file.write(&self.ring, write.offset, write.bytes).await?;
+        file.write(&self.ring, write.offset, &write.bytes).await?;
         Ok(u64::try_from(began.elapsed().as_nanos()).unwrap_or(u64::MAX))
     }
 
