@@ -13,10 +13,11 @@
 //! It guards against divergence and damage, not against somebody who seeks collisions.
 
 use std::fmt;
+use std::hash::Hasher as _;
 use std::ops::Range;
 
 use twox_hash::XxHash3_64;
-use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The seed of everything: persistent, because digests are compared between nodes.
 const SEED: u64 = 0x436f_7261_636c_6531;
@@ -50,22 +51,22 @@ pub(super) fn hash_pieces(bytes: &[u8], range: Range<usize>) -> u64 {
 }
 
 /// A checksum of bytes that come one after the other: that of a snapshot.
-pub(super) struct StreamHash(Xxh3);
+pub(super) struct StreamHash(XxHash3_64);
 
 impl StreamHash {
     /// Of no bytes so far.
     pub fn new() -> Self {
-        StreamHash(Xxh3::with_seed(SEED))
+        StreamHash(XxHash3_64::with_seed(SEED))
     }
 
     /// Adds bytes.
     pub fn update(&mut self, bytes: &[u8]) {
-        self.0.update(bytes);
+        self.0.write(bytes);
     }
 
     /// The hash of all bytes so far.
     pub fn finish(&self) -> u64 {
-        self.0.digest()
+        self.0.finish()
     }
 }
 
@@ -127,6 +128,20 @@ mod tests {
         for length in 0..=PIECE_BYTES {
             let bytes = &bytes[..length];
             assert_eq!(hash_bytes(bytes), xxh3_64_with_seed(bytes, SEED), "{length}");
+        }
+    }
+
+    /// Snapshots on disks have sums that the other library has made.
+    #[test]
+    fn a_stream_has_the_hash_of_its_bytes_however_they_come() {
+        let bytes: Vec<u8> = (0..70_000_u32).map(|place| (place % 251) as u8).collect();
+        for length in (0..2_200).chain((2_200..bytes.len()).step_by(1_021)) {
+            for piece_bytes in [1 + length / 300, 63, 64, 256, 257, 1_024, 20_000] {
+                let mut stream = StreamHash::new();
+                bytes[..length].chunks(piece_bytes).for_each(|piece| stream.update(piece));
+                let whole = xxh3_64_with_seed(&bytes[..length], SEED);
+                assert_eq!(stream.finish(), whole, "{length} bytes in pieces of {piece_bytes}");
+            }
         }
     }
 
