@@ -27,6 +27,8 @@ pub const WAITING_BYTES_MAX: usize = 320 << 20;
 const TOLD_STEP_BYTES: usize = 1 << 20;
 /// Bytes handed to the kernel at a time.
 pub const PIECE_BYTES_MAX: usize = 128 << 10;
+/// From so many buffers at most: the end of a frame, and the header, body and tail of the next.
+const BUFFERS_AT_ONCE: usize = 4;
 /// Frames of which less waits are copied behind each other, into buffers of this size.
 const GATHERED_BYTES_MAX: usize = 64 << 10;
 
@@ -73,6 +75,16 @@ struct Waiting {
     bytes: Buffer,
     /// How much of the front has been sent.
     sent: usize,
+}
+
+impl Waiting {
+    /// Takes its part off `count` bytes that were sent. Returns whether that was all it had.
+    fn advance(&mut self, count: &mut usize) -> bool {
+        let own = (self.bytes.len() - self.sent).min(*count);
+        self.sent += own;
+        *count -= own;
+        self.sent == self.bytes.len()
+    }
 }
 
 /// See the module's description.
@@ -194,24 +206,28 @@ impl Writer {
     pub fn write_on(&mut self, mut recycle: impl FnMut(Vec<u8>)) -> Written {
         let Some(stream) = &self.stream else { return Written::NeedsConnection };
         let mut left = PIECE_BYTES_MAX;
-        while let Some(first) = self.waiting.front_mut() {
+        while !self.waiting.is_empty() {
             if left == 0 {
                 return Written::NeedsTurn;
             }
-            let rest = &first.bytes[first.sent..];
-            match stream.send(&rest[..rest.len().min(left)]) {
-                Ok(Transfer::Bytes(count)) => {
-                    first.sent += count;
-                    left -= count;
-                    self.waiting_bytes -= count;
-                }
+            // The header of a long frame has a buffer of its own, and is not worth a packet.
+            let (mut parts, mut room) = ([IoSlice::new(&[]); BUFFERS_AT_ONCE], left);
+            for (part, Waiting { bytes, sent }) in parts.iter_mut().zip(&self.waiting) {
+                let rest = &bytes[*sent..];
+                *part = IoSlice::new(&rest[..rest.len().min(room)]);
+                room -= part.len();
+            }
+            let mut count = match stream.send_vectored(&parts) {
+                Ok(Transfer::Bytes(count)) => count,
                 Ok(Transfer::WouldBlock) => return Written::NeedsRoom,
                 Ok(Transfer::End) | Err(_) => return Written::Broken("the connection broke"),
-            }
-            if first.sent == first.bytes.len()
-                && let Some(Waiting { bytes: Buffer::Own(bytes), .. }) = self.waiting.pop_front()
-            {
-                recycle(bytes);
+            };
+            left -= count;
+            self.waiting_bytes -= count;
+            while let Some(done) = self.waiting.pop_front_if(|first| first.advance(&mut count)) {
+                if let Buffer::Own(bytes) = done.bytes {
+                    recycle(bytes);
+                }
             }
         }
         self.attended = false;
