@@ -175,6 +175,12 @@ impl Listeners {
         listening.into_iter().flatten().map(|&id| (id, None)).collect()
     }
 
+    /// How many those are.
+    pub fn count_of_channel(&self, call: &Call) -> usize {
+        let listening = self.topic(call.is_sharded).get(Message::of(call).channel);
+        listening.map_or(0, |listening| listening.len())
+    }
+
     /// Who gets it for one of the next patterns, of which some are tried. Also says where to go on,
     /// unless that were all. Who listens to several that match gets the message several times.
     pub fn of_patterns(&self, call: &Call, from: Tried) -> (Vec<Receiver>, Option<Tried>) {

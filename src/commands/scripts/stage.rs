@@ -673,9 +673,12 @@ impl<'f> Stage<'f> {
         });
         for (token, call) in aside.take_calls() {
             self.published_bytes += bytes_of(&call);
+            // Nothing is published before the script is done. Some stop publishing when they are
+            // told of nobody, so they are told of those who listen here, as in Redis Cluster.
+            let mut count = Vec::new();
+            encode::integer(&mut count, context.pubsub.listeners.count_of_channel(&call) as i64);
+            aside.answer(&Reply::bare(token, Status::Ok), Some(&count), context.buffers);
             self.calls.push(call);
-            // Nothing is published before the script is done, so nobody has got it yet.
-            aside.answer(&Reply::bare(token, Status::Ok), Some(b":0\r\n"), context.buffers);
         }
         let start = out.len();
         aside.take_replies(context.buffers, out);

@@ -217,7 +217,8 @@ fn a_script_publishes_when_it_is_done_and_only_then() {
     rig.command("SUBSCRIBE c");
     let message = ">3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\nm\r\n";
     for (script, reply) in [
-        ("redis.call('SET', KEYS[1], '1') return redis.call('PUBLISH', 'c', 'm')", ":0\r\n"),
+        ("redis.call('SET', KEYS[1], '1') return redis.call('PUBLISH', 'c', 'm')", ":1\r\n"),
+        ("redis.call('PUBLISH', 'c', 'm') return redis.call('PUBLISH', 'd', 'm')", ":0\r\n"),
         ("redis.call('PUBLISH', 'c', 'm') return 7", ":7\r\n"),
     ] {
         let output = rig.request(&[b"EVAL", script.as_bytes(), b"1", b"k"]);
