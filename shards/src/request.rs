@@ -123,6 +123,11 @@ impl RequestBatch {
         RequestBatch { bytes: Vec::with_capacity(bytes), ..Self::default() }
     }
 
+    /// Makes room for so many more bytes of commands that are not long.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.bytes.reserve(bytes);
+    }
+
     /// Adds a request. Writes of one connection to one shard run in the order of their pushes, and
     /// so do its reads and writes if `ordered` says where they meet (see [`Request::ordered`]).
     pub fn push(&mut self, shard: ShardId, token: Token, ordered: bool, command: &Command<'_>) {

@@ -26,7 +26,7 @@ use crate::ids::Version;
 use crate::reader::Reader;
 use crate::reply::{Reply, Status, Token};
 use crate::reply_item::ReplyItem;
-use crate::store::{Answer, Outcome};
+use crate::store::{ANSWER_BYTES_REUSED, Answer, Outcome};
 
 /// Commands in one transaction, at most: as many as an entry has ordinals.
 pub const TRANSACTION_COMMANDS_MAX: usize = Version::ORDINALS;
@@ -158,8 +158,8 @@ impl Answers {
     }
 }
 
-/// Capacities of a buffer that is worth using again. A store keeps it until its next entry.
-const REUSED_BYTES: std::ops::RangeInclusive<usize> = 512..=32 << 10;
+/// Capacities of a buffer that is worth using again.
+const REUSED_BYTES: std::ops::RangeInclusive<usize> = 512..=ANSWER_BYTES_REUSED;
 /// Room for what answers have besides values, in bytes: no answer has more than 48.
 const RESERVED_BYTES: usize = 48 * TRANSACTION_COMMANDS_MAX;
 

@@ -13,6 +13,7 @@ use proto::resp::request::{Arguments, Parsed, RequestParser};
 use shards::command::{Command, Operation};
 use shards::reply::{Replies, Reply, Token};
 use shards::request::{Request, RequestBatch};
+use shards::transaction::TRANSACTION_BYTES_MAX;
 
 use crate::commands::table::{self, CommandSpec};
 use crate::commands::{Execution, execute_now};
@@ -85,6 +86,8 @@ impl Aside {
 
     /// Carries out requests, one behind the other in `requests`.
     pub fn run(&mut self, mut requests: &[u8], context: &mut SessionContext<'_>) {
+        // What grows bit by bit is copied at each doubling.
+        self.asked.reserve(requests.len().min(TRANSACTION_BYTES_MAX));
         let mut parser = std::mem::take(&mut self.parser);
         while let Ok(Parsed::Request { consumed }) = parser.parse(requests, usize::MAX) {
             let (request, rest) = requests.split_at(consumed);
@@ -129,6 +132,11 @@ impl Aside {
     /// What the engine was asked, in order.
     pub fn asked(&self) -> &[Request] {
         self.asked.requests()
+    }
+
+    /// The bytes of their commands.
+    pub fn asked_bytes(&self) -> usize {
+        self.asked.bytes_len()
     }
 
     /// The command of one of those, as transactions may have it.

@@ -64,6 +64,17 @@ pub struct Transaction {
 }
 
 impl Transaction {
+    fn queue(&mut self, request: &[u8]) {
+        let needed = self.queued.len() + request.len();
+        if needed > self.queued.capacity() {
+            // One that only doubles has copied everything once more by its end.
+            let ahead = (3 * needed).clamp(USUAL_QUEUED_BYTES, QUEUED_AHEAD_BYTES_MAX);
+            self.queued.reserve(request.len() + ahead);
+        }
+        self.queued.extend_from_slice(request);
+        self.queued_count += 1;
+    }
+
     /// Whether it would be carried out without a guard that its client has asked for. Who was told
     /// an error may instead have left the connection to a caller with other keys, who watches none.
     fn is_unguarded(&self) -> bool {
@@ -90,6 +101,8 @@ fn queued_keys(mut requests: &[u8]) -> BTreeSet<Vec<u8>> {
 const QUEUED_BYTES_MAX: usize = 16 << 20;
 /// Most queue no more, and so need not grow with each command.
 const USUAL_QUEUED_BYTES: usize = 256;
+/// Room that is made for requests that may follow, at most, unless doubling makes more.
+const QUEUED_AHEAD_BYTES_MAX: usize = 256 << 10;
 /// Commands without keys that make sense in a transaction.
 const KEYLESS: &[&str] = &["ping", "echo", "time", "select", "unwatch", "publish", "spublish"];
 
@@ -130,11 +143,7 @@ pub(super) fn queue(
         Some("watch") => execution.error("ERR WATCH inside MULTI is not allowed"),
         _ if may_queue(execution, spec, arguments) => {
             let transaction = execution.connection.transaction.get_or_insert_default();
-            if transaction.queued.is_empty() {
-                transaction.queued.reserve(USUAL_QUEUED_BYTES);
-            }
-            transaction.queued.extend_from_slice(execution.request);
-            transaction.queued_count += 1;
+            transaction.queue(execution.request);
             execution.answer(|out, _| encode::simple(out, "QUEUED"));
         }
         _ => note_refusal(execution.connection, execution.settings),

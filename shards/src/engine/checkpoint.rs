@@ -24,6 +24,8 @@ const AWAITED_SHARE_BYTES_MIN: usize = 1 << 20;
 /// And at most. A frame that asks for more has all that a follower has not applied, at the head of
 /// a checkpoint: the core would stand still for several times as long as it takes to copy that.
 const SHARE_BYTES_MAX: usize = 64 << 20;
+/// Room for the record with which a chunk ends, unless that is long.
+const CHUNK_EXCESS_BYTES: usize = 64 << 10;
 
 impl Core {
     /// Once per tick: begins a checkpoint if the log has outgrown what the stores hold.
@@ -99,7 +101,7 @@ impl Core {
     }
 
     fn add_chunk(&mut self, under_way: CheckpointUnderWay, bytes_max: usize) {
-        let CheckpointUnderWay { shard, generation, purpose, .. } = under_way;
+        let CheckpointUnderWay { shard, generation, purpose, store_bytes, .. } = under_way;
         let Some(writer) = self.journal.writer() else { return };
         let mut progress = SnapshotProgress::Abandoned;
         let mut hard_state = HardState::default();
@@ -107,6 +109,8 @@ impl Core {
             self.homes.get_mut(usize::from(shard.0))
         {
             writer.checkpoint_chunk(shard, generation, |out| {
+                // A frame that grows record by record is copied at each doubling.
+                out.reserve(bytes_max.min(store_bytes as usize) + CHUNK_EXCESS_BYTES);
                 progress = replica.snapshot_chunk(purpose, out, bytes_max);
             });
             hard_state = replica.log().hard_state();

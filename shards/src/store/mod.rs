@@ -45,6 +45,7 @@ mod warm;
 
 pub use apply::{Image, Searches, Steps};
 pub use clock::ShardClock;
+pub(crate) use compaction::ANSWER_BYTES_REUSED;
 pub(crate) use digest::{absorb, hash_bytes};
 pub(crate) use numbers::parse_signed;
 pub use prefetch::prefetch_fields;
@@ -321,7 +322,7 @@ impl Store {
         if let Some(secret) = opening.key_secret.filter(|_| self.wants_key_secret()) {
             self.key_secret = secret;
         }
-        self.parting = Vec::new();
+        self.forget_answer();
         self.retired.free_some();
         self.expire_due(expired_max);
         self.apply_touches(opening.touches);

@@ -55,6 +55,7 @@ pub(super) fn begin(
         ..Progress::default()
     };
     let mut encoded = execution.context.buffers.take_for(transaction.queued.len());
+    encoded.reserve(transaction.expectations.len() + commit.aside.asked_bytes());
     encoded.extend_from_slice(&transaction.expectations);
     let is_sound = commit.parts.gather(watched, &commit.aside, &mut encoded);
     commit.aside.forget_asked(SPARE_BYTES_MAX);

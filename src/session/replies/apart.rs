@@ -11,12 +11,11 @@ use std::collections::BTreeMap;
 use shards::reply::Reply;
 
 use super::ReplyQueue;
+use super::output::room_for;
 use crate::session::context::BufferPool;
 
 /// Values from this length on are kept apart.
 pub(super) const APART_BYTES_MIN: usize = 256 << 10;
-/// Room for what a protocol says around a value, unless that names a long key.
-const FRAMING_BYTES: usize = 512;
 
 /// Long replies that wait for their turn, by the numbers of their slots.
 #[derive(Debug, Default)]
@@ -36,8 +35,8 @@ impl ReplyQueue {
         buffers: &mut BufferPool,
     ) {
         let Some(&slot) = self.slots.get(offset) else { return };
-        let mut out = buffers.take_for(value.len() + FRAMING_BYTES);
-        out.reserve_exact(value.len() + FRAMING_BYTES);
+        let mut out = buffers.take_for(room_for(value.len()));
+        out.reserve_exact(room_for(value.len()));
         slot.context.render(reply, Some(value), self.held.get(slot.held), &mut out);
         // A write whose own value goes in parts is no question, and may return the old one.
         let may_be_withheld = slot.may_be_withheld() || slot.is_write;

@@ -18,6 +18,14 @@ const SENT_BYTES_KEPT: usize = 256 << 10;
 /// Room that a reply is taken to need besides its value, and one whose length is not known before.
 const FRAMING_BYTES: usize = 1 << 10;
 const UNKNOWN_BYTES: usize = 32 << 10;
+/// The replies behind a value of so many bytes are expected to be as long.
+const ALIKE_BYTES_MIN: usize = 2 << 10;
+
+/// Room for the reply with a value of `length` bytes. That of a collection has a few bytes more for
+/// each element, and a full buffer that grows for those is copied.
+pub(super) fn room_for(length: usize) -> usize {
+    length + length / 16 + FRAMING_BYTES
+}
 
 /// See the module's description.
 #[derive(Debug, Default)]
@@ -37,7 +45,7 @@ impl Output {
     /// one: if that grew on it would be copied whenever it did, and be too large for the pool.
     pub fn end(&mut self, buffers: &mut BufferPool, length: usize) -> &mut Vec<u8> {
         let used = self.last.buffer_mut().len();
-        let needed = || if length == 0 { UNKNOWN_BYTES } else { length + FRAMING_BYTES };
+        let needed = || if length == 0 { UNKNOWN_BYTES } else { room_for(length) };
         if used >= LONG_BYTES_MIN && used + needed() > BUFFER_KEPT_BYTES {
             self.begin_next(buffers, length);
         }
@@ -45,6 +53,23 @@ impl Output {
             self.last = buffers.take_for(length).into();
         }
         self.last()
+    }
+
+    /// The same for a value of `length` bytes, which is the first of so many `replies`. Where one of
+    /// kilobytes does not fit, room is made as if all were like it.
+    #[inline]
+    pub fn end_for(
+        &mut self,
+        buffers: &mut BufferPool,
+        length: usize,
+        replies: usize,
+    ) -> &mut Vec<u8> {
+        let buffer = self.end(buffers, length);
+        if length >= ALIKE_BYTES_MIN && buffer.capacity() - buffer.len() < room_for(length) {
+            let kept_bytes = BUFFER_KEPT_BYTES.saturating_sub(buffer.len());
+            buffer.reserve_exact((replies * room_for(length)).min(kept_bytes));
+        }
+        buffer
     }
 
     /// Goes on in another buffer, which is likely to be filled as well.
@@ -137,6 +162,19 @@ impl Output {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pipeline_of_long_values_finds_its_room_at_once() {
+        for (length, replies) in [(20_000, 10), (3_000, 1_000), (20_000, 1)] {
+            let (mut output, mut buffers) = (Output::default(), BufferPool::default());
+            let first = output.end_for(&mut buffers, length, replies).capacity();
+            assert!(first <= BUFFER_KEPT_BYTES.min(2 * length * replies));
+            for left in (1..=replies).rev() {
+                output.end_for(&mut buffers, length, left).extend(vec![0; length]);
+            }
+            assert_eq!(output.earlier.front().unwrap_or(&output.last).capacity(), first);
+        }
+    }
 
     #[test]
     fn many_replies_fill_buffers_that_the_pool_takes_back() {

@@ -10,9 +10,9 @@ use crate::collections::{
 use crate::ids::{Millis, Version};
 use crate::reply::Status;
 use crate::store::arena::Address;
-use crate::store::{Answer, Outcome, Store, point, prefetch_bytes, time_left};
+use crate::store::{ANSWER_BYTES_REUSED, Answer, Outcome, Store, point, prefetch_bytes, time_left};
 
-/// Memory for the next collection or answer is kept up to this size, in bytes.
+/// Memory for the next collection is kept up to this size, in bytes.
 const KEPT_BYTES_MAX: usize = 64 << 10;
 
 impl Store {
@@ -139,7 +139,7 @@ impl Store {
         let Some(call) = Call::decode(call) else { return Outcome::bare(Status::Invalid) };
         let mut answer = std::mem::take(&mut self.parting);
         answer.clear();
-        answer.shrink_to(KEPT_BYTES_MAX);
+        answer.shrink_to(ANSWER_BYTES_REUSED);
         let entry = found.map(|address| self.entries.get(address));
         if let Some(entry) = entry.filter(|entry| Kind::of_flags(entry.flags()) != Some(call.kind))
         {

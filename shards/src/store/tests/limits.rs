@@ -269,6 +269,24 @@ fn the_room_of_a_long_answer_is_given_back_without_another_entry() {
 }
 
 #[test]
+fn the_room_of_an_answer_of_many_kilobytes_serves_the_next_until_a_tick() {
+    let settings = StoreSettings { value_bytes_max: 1 << 20, ..settings(2 << 20) };
+    let mut bench = Bench { store: Store::new(settings), version: 0 };
+    let (mut long, mut short) = (Vec::new(), Vec::new());
+    Command { key: b"long", operation: Operation::Get { peek: true } }.encode(&mut long);
+    Command { key: b"none", operation: Operation::Get { peek: true } }.encode(&mut short);
+    bench.apply_unchecked("long", set(&vec![1; 200_000]));
+    for commands in [&long, &short] {
+        let read = Command { key: b"", operation: Operation::ReadTransaction { commands } };
+        bench.store.read(&read, bench.store.stamp());
+        bench.store.begin_entry(Opening::at(bench.store.stamp()));
+        assert!(bench.store.parting.capacity() >= 200_000 && bench.store.may_be_sparse());
+    }
+    bench.store.compact_at_tick();
+    assert_eq!(bench.store.parting.capacity(), 0);
+}
+
+#[test]
 fn a_lowered_limit_is_reached_in_steps_and_nothing_grows_meanwhile() {
     let count = 2 * EVICTED_PER_ENTRY_MAX as u64 + 100;
     let entry = cost(8, 1);
