@@ -300,6 +300,11 @@ impl RequestBatch {
         self.bytes.len() + self.long_bytes
     }
 
+    /// The same, with the room that there is for more.
+    pub fn room_bytes(&self) -> usize {
+        self.bytes.capacity() + self.long_bytes
+    }
+
     /// Whether there is nothing in it.
     pub fn is_empty(&self) -> bool {
         self.requests.is_empty()

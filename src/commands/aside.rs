@@ -150,10 +150,10 @@ impl Aside {
         Some(Command { operation, ..command })
     }
 
-    /// Forgets what was [`asked`](Self::asked), and gives back the memory of more than
+    /// Forgets what was [`asked`](Self::asked), and gives back memory that is for more than
     /// `kept_bytes_max`. The answers can still be given.
     pub fn forget_asked(&mut self, kept_bytes_max: usize) {
-        match self.asked.bytes_len() <= kept_bytes_max {
+        match self.asked.room_bytes() <= 2 * kept_bytes_max {
             true => self.asked.clear(),
             false => self.asked = RequestBatch::default(),
         }

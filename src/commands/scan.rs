@@ -276,6 +276,10 @@ impl Scan {
 }
 
 impl Errand for Scan {
+    fn request_bytes(&self) -> usize {
+        self.request_bytes
+    }
+
     fn sequence(&self) -> u32 {
         self.sequence
     }

@@ -137,6 +137,10 @@ struct Taker {
 }
 
 impl Errand for Taker {
+    fn request_bytes(&self) -> usize {
+        self.request_bytes
+    }
+
     fn sequence(&self) -> u32 {
         self.sequence
     }

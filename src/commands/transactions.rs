@@ -67,7 +67,7 @@ impl Transaction {
     fn queue(&mut self, request: &[u8]) {
         let needed = self.queued.len() + request.len();
         if needed > self.queued.capacity() {
-            // One that only doubles has copied everything once more by its end.
+            // Each step of growth copies what is there, so the first steps are wider than doubling.
             let ahead = (3 * needed).clamp(USUAL_QUEUED_BYTES, QUEUED_AHEAD_BYTES_MAX);
             self.queued.reserve(request.len() + ahead);
         }
@@ -403,6 +403,10 @@ struct Watch {
 }
 
 impl Errand for Watch {
+    fn request_bytes(&self) -> usize {
+        self.request_bytes
+    }
+
     fn sequence(&self) -> u32 {
         self.sequence
     }

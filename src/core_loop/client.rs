@@ -329,7 +329,8 @@ impl Client {
             self.session.fill_in_times(*now.get_or_insert_with(|| clock::now().monotonic));
         }
         self.session.forestall_resending(|| {
-            !self.input.is_empty() || self.held.is_some() || self.stream.unread_bytes() > 0
+            let held_bytes = self.held.as_ref().map_or(0, |held| held.len());
+            self.input.len() + held_bytes + self.stream.unread_bytes()
         });
     }
 

@@ -56,6 +56,11 @@ impl HeldInput {
         self.bytes.get() == 0
     }
 
+    /// How many bytes it holds.
+    pub fn len(&self) -> usize {
+        self.bytes.get()
+    }
+
     /// Adds what came behind the rest.
     pub fn add(&self, bytes: &[u8]) {
         let mut pieces = self.pieces.borrow_mut();

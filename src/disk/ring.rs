@@ -52,7 +52,7 @@ struct Inner {
     shared: Option<Rc<Vec<u8>>>,
     /// and a copy of it otherwise.
     buffer: Vec<Block>,
-    /// Writes since the last one of more than [`KEPT_BLOCKS`].
+    /// Writes since the last one of which more than [`KEPT_BLOCKS`] were copied.
     short_writes: u32,
     is_under_way: bool,
 }

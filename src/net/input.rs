@@ -197,6 +197,11 @@ impl Input {
         self.kept.is_empty()
     }
 
+    /// How many bytes are.
+    pub fn len(&self) -> usize {
+        self.bytes().len()
+    }
+
     fn bytes(&self) -> &[u8] {
         self.kept.get(ROOM_BEFORE_BYTES + self.used..).unwrap_or_default()
     }

@@ -20,6 +20,9 @@ use crate::session::replies::ReplyQueue;
 
 /// A request that takes several steps. See the module's description.
 pub trait Errand: Debug {
+    /// The length of its request.
+    fn request_bytes(&self) -> usize;
+
     /// The number of its slot in the reply queue.
     fn sequence(&self) -> u32;
 

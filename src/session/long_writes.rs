@@ -238,6 +238,10 @@ impl Connection {
 }
 
 impl Errand for LongWrite {
+    fn request_bytes(&self) -> usize {
+        self.request_bytes
+    }
+
     fn sequence(&self) -> u32 {
         self.sequence
     }

@@ -8,7 +8,8 @@
 //!
 //! It waits for all replies before it writes again, so a pipeline begins where nothing is owed.
 //!
-//! What it does not do: know a client that has not named its library (ADR 79).
+//! What it does not do: know a client that has not named its library, or a pipeline of which
+//! exactly the first command has arrived, or left TLS, when that is refused (ADR 79).
 
 use super::Session;
 use super::connection::Connection;
@@ -45,14 +46,14 @@ impl Connection {
 }
 
 impl Session {
-    /// Called before any output is sent. `has_input` says whether the client has sent anything that
-    /// the session has not taken.
+    /// Called before any output is sent. `input_bytes` says how much the client has sent that the
+    /// session has not consumed.
     #[inline]
-    pub fn forestall_resending(&mut self, has_input: impl FnOnce() -> bool) {
+    pub fn forestall_resending(&mut self, input_bytes: impl FnOnce() -> usize) {
         if self.connection.resending == Resending::ByNextReply
             && !self.output().is_empty()
             && let Some(blank) = self.take_first_refusal()
-            && (self.has_taken_more_than_one() || has_input())
+            && (self.has_taken_more_than_one() || input_bytes() > self.errand_bytes())
         {
             self.connection.replies.output_mut()[blank] = b':';
         }
@@ -63,6 +64,11 @@ impl Session {
         self.connection.resending = Resending::NotNow;
         let code = RETRIED_CODES.iter().find(|code| self.output().starts_with(code))?;
         Some(code.len() - 1)
+    }
+
+    /// The request of an errand is consumed only after it is answered.
+    fn errand_bytes(&self) -> usize {
+        self.connection.errand.as_ref().map_or(0, |errand| errand.request_bytes())
     }
 
     /// Whether anything has followed the request whose error is first in the output.

@@ -20,7 +20,7 @@ const MOVED_ENTRIES_MAX: usize = 32 << 10;
 pub(super) const MOVED_PER_LOST: usize = 3;
 /// Room for an answer that stays until the next log entry, which may never come.
 const ANSWER_BYTES_KEPT: usize = 64 << 10;
-/// Room for an answer that stays until the next tick: one that grows anew is copied at each doubling.
+/// Room for an answer that stays until the next tick: what grows anew is copied at each doubling.
 pub(crate) const ANSWER_BYTES_REUSED: usize = 1 << 20;
 
 /// What a store remembers of its last round.
@@ -43,7 +43,7 @@ impl Store {
         self.compaction.is_since_tick = false;
     }
 
-    /// Forgets the last answer, and keeps its room only if a tick is going to see to that.
+    /// Forgets the last answer. Its room stays only if it is so much that the next tick frees it.
     pub(super) fn forget_answer(&mut self) {
         match (ANSWER_BYTES_KEPT + 1..=ANSWER_BYTES_REUSED).contains(&self.parting.capacity()) {
             true => self.parting.clear(),

@@ -674,7 +674,7 @@ impl<'f> Stage<'f> {
         for (token, call) in aside.take_calls() {
             self.published_bytes += bytes_of(&call);
             // Nothing is published before the script is done. Some stop publishing when they are
-            // told of nobody, so they are told of those who listen here, as in Redis Cluster.
+            // told of nobody, so they are told at least of those who listen on this core.
             let mut count = Vec::new();
             encode::integer(&mut count, context.pubsub.listeners.count_of_channel(&call) as i64);
             aside.answer(&Reply::bare(token, Status::Ok), Some(&count), context.buffers);

@@ -166,6 +166,10 @@ struct Reader {
 }
 
 impl Errand for Reader {
+    fn request_bytes(&self) -> usize {
+        self.request_bytes
+    }
+
     fn sequence(&self) -> u32 {
         self.sequence
     }

@@ -74,3 +74,20 @@ fn a_pipeline_is_known_by_what_still_lies_in_its_socket() {
     let settings = ExecutorSettings { name: "by-hand".to_owned(), cpu: None };
     start_executor(&settings, test).expect("an executor").join().expect("the test holds");
 }
+
+#[test]
+fn a_request_that_takes_several_steps_is_no_pipeline_by_itself() {
+    let node = Plan { nodes: 3, ..Plan::single() }.start(1);
+    let requests = ["BLPOP q 0\r\n", "WATCH k\r\n", "BLPOP q 0\r\nPING\r\n"];
+    let streams = requests.map(|request| {
+        let mut stream = node.connect();
+        exchange(&mut stream, NAMING, b"+OK\r\n");
+        stream.write_all(request.as_bytes()).expect("written");
+        stream
+    });
+    for (mut stream, code) in
+        streams.into_iter().zip(["-CLUSTERDOWN ", "-CLUSTERDOWN ", "-CLUSTERDOWN:"])
+    {
+        expect(&mut stream, code.as_bytes());
+    }
+}

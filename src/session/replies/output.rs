@@ -55,8 +55,8 @@ impl Output {
         self.last()
     }
 
-    /// The same for a value of `length` bytes, which is the first of so many `replies`. Where one of
-    /// kilobytes does not fit, room is made as if all were like it.
+    /// The same for a value of `length` bytes, in the first of so many `replies`. Where one of
+    /// kilobytes follows as much and does not fit, room is made as if all were like it.
     #[inline]
     pub fn end_for(
         &mut self,
@@ -66,6 +66,7 @@ impl Output {
     ) -> &mut Vec<u8> {
         let buffer = self.end(buffers, length);
         if length >= ALIKE_BYTES_MIN && buffer.capacity() - buffer.len() < room_for(length) {
+            let replies = if buffer.len() >= ALIKE_BYTES_MIN { replies } else { 1 };
             let kept_bytes = BUFFER_KEPT_BYTES.saturating_sub(buffer.len());
             buffer.reserve_exact((replies * room_for(length)).min(kept_bytes));
         }
@@ -164,15 +165,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pipeline_of_long_values_finds_its_room_at_once() {
-        for (length, replies) in [(20_000, 10), (3_000, 1_000), (20_000, 1)] {
+    fn a_pipeline_of_long_values_finds_its_room_at_the_second() {
+        for (length, replies) in [(20_000, 10), (3_000, 80), (20_000, 2)] {
             let (mut output, mut buffers) = (Output::default(), BufferPool::default());
-            let first = output.end_for(&mut buffers, length, replies).capacity();
-            assert!(first <= BUFFER_KEPT_BYTES.min(2 * length * replies));
-            for left in (1..=replies).rev() {
+            let add = |left| {
                 output.end_for(&mut buffers, length, left).extend(vec![0; length]);
-            }
-            assert_eq!(output.earlier.front().unwrap_or(&output.last).capacity(), first);
+                output.last.capacity()
+            };
+            let capacities: Vec<usize> = (1..=replies).rev().map(add).collect();
+            assert!(capacities[0] < 2 * length, "the others may be short");
+            assert!(capacities[1] <= BUFFER_KEPT_BYTES.min(2 * length * replies));
+            assert!(capacities[1..].iter().all(|&bytes| bytes == capacities[1]), "{capacities:?}");
         }
     }
 

@@ -138,8 +138,10 @@ impl Store {
     ) -> Outcome<'_> {
         let Some(call) = Call::decode(call) else { return Outcome::bare(Status::Invalid) };
         let mut answer = std::mem::take(&mut self.parting);
-        answer.clear();
-        answer.shrink_to(ANSWER_BYTES_REUSED);
+        match answer.capacity() <= ANSWER_BYTES_REUSED {
+            true => answer.clear(),
+            false => answer = Vec::new(),
+        }
         let entry = found.map(|address| self.entries.get(address));
         if let Some(entry) = entry.filter(|entry| Kind::of_flags(entry.flags()) != Some(call.kind))
         {
