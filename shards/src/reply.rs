@@ -176,6 +176,8 @@ pub struct Replies {
     spare: Vec<Vec<u8>>,
 }
 
+/// Replies are put in order where their values have more bytes than this on average.
+const ORDERED_BYTES_MIN: usize = 1 << 10;
 /// Buffers that are kept for long values.
 const SPARE_BUFFERS_MAX: usize = 2;
 /// Room before a long value for what a protocol says there: a header with a key of usual length.
@@ -238,6 +240,16 @@ impl Replies {
         self.bytes.len()
     }
 
+    /// Puts the replies of each connection in the order of its requests, if they have kilobytes on
+    /// average. They are found shard by shard, and one that comes before its turn is copied once
+    /// more, which takes longer than sorting then. Those to one request keep their order.
+    #[inline]
+    pub fn order_if_long(&mut self) {
+        if self.bytes.len() > ORDERED_BYTES_MIN * self.headers.len() {
+            self.headers.sort_by_key(|reply| (reply.token.connection, reply.token.sequence));
+        }
+    }
+
     /// Whether there is use for another buffer for long values.
     pub fn wants_buffer(&self) -> bool {
         self.spare.len() < SPARE_BUFFERS_MAX
@@ -270,6 +282,24 @@ impl Replies {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn replies_with_kilobytes_are_put_in_order_and_the_parts_of_one_stay_as_they_came() {
+        let came = [(2, 1, 0), (1, 8, 1), (2, 0, 0), (1, 8, 0), (1, 7, 0)];
+        let ordered = [(1, 7, 0), (1, 8, 1), (1, 8, 0), (2, 0, 0), (2, 1, 0)];
+        for (length, expected) in [(ORDERED_BYTES_MIN, came), (ORDERED_BYTES_MIN + 1, ordered)] {
+            let mut replies = Replies::default();
+            for (connection, sequence, part) in came {
+                let reply = Reply::bare(Token { connection, sequence, part }, Status::Ok);
+                replies.push(reply, Some(&vec![sequence as u8; length]));
+            }
+            replies.order_if_long();
+            for (reply, (connection, sequence, part)) in replies.headers.iter().zip(expected) {
+                assert_eq!(reply.token, Token { connection, sequence, part });
+                assert_eq!(replies.value(reply), Some(&vec![sequence as u8; length][..]));
+            }
+        }
+    }
 
     #[test]
     fn only_a_long_value_can_be_taken_out() {

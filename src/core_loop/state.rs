@@ -448,6 +448,7 @@ impl State {
         for Outcome { token, reply } in self.pubsub.exchange.take_outcomes() {
             replies.push(Reply::bare(token, Status::Ok), Some(&reply));
         }
+        replies.order_if_long();
         let headers = std::mem::take(&mut replies.headers);
         let mut ahead = headers.iter().skip(match headers.len() {
             WARMED_REPLIES_MIN.. => WARMED_AHEAD,
