@@ -224,8 +224,8 @@ impl Writer {
             };
             left -= count;
             self.waiting_bytes -= count;
-            while let Some(done) = self.waiting.pop_front_if(|first| first.advance(&mut count)) {
-                if let Buffer::Own(bytes) = done.bytes {
+            while self.waiting.front_mut().is_some_and(|first| first.advance(&mut count)) {
+                if let Some(Waiting { bytes: Buffer::Own(bytes), .. }) = self.waiting.pop_front() {
                     recycle(bytes);
                 }
             }
