@@ -168,7 +168,7 @@ impl Reply {
 /// become output as it is.
 #[derive(Debug, Default)]
 pub struct Replies {
-    /// The headers, in the order in which the outcomes became known.
+    /// The headers, in the order in which the outcomes became known until they are put in another.
     pub headers: Vec<Reply>,
     bytes: Vec<u8>,
     long: Vec<HeadroomBuffer>,
