@@ -274,7 +274,7 @@ fn parse_greeting(bytes: &[u8], due: Kind) -> Result<Parsed<&[u8]>, PeerError> {
     let Some(message) = bytes.get(GREETING_HEADER_BYTES..end) else {
         return Ok(Parsed::Incomplete { needed: end });
     };
-    if crc32c::crc32c(message) != sum {
+    if add_to_sum(0, message) != sum {
         return Err(PeerError::CheckSum);
     }
     Ok(Parsed::Complete { item: message, length: end })
@@ -287,7 +287,7 @@ fn encode_greeting(kind: Kind, message: &impl prost::Message, out: &mut Vec<u8>)
     out.extend_from_slice(&VERSION.to_le_bytes());
     out.extend_from_slice(&(kind as u16).to_le_bytes());
     out.extend_from_slice(&(message.len() as u32).to_le_bytes());
-    out.extend_from_slice(&crc32c::crc32c(&message).to_le_bytes());
+    out.extend_from_slice(&add_to_sum(0, &message).to_le_bytes());
     out.extend_from_slice(&message);
 }
 
@@ -637,6 +637,15 @@ pub fn parse_frame_header(bytes: &[u8]) -> Result<Parsed<FrameHeader>, PeerError
 
 /// The check sum of a payload, given that of what comes before `bytes`; zero if nothing does.
 pub fn add_to_sum(sum: u32, bytes: &[u8]) -> u32 {
+    // The one library takes down to half of the other's time where a processor has AVX-512, but
+    // longer on one without it, and for fewer bytes (ADR 80).
+    #[cfg(target_arch = "x86_64")]
+    if bytes.len() >= 2 << 10 && is_x86_feature_detected!("avx512vl") {
+        use crc_fast::{CrcAlgorithm::Crc32Iscsi, Digest};
+        let mut digest = Digest::new_with_init_state(Crc32Iscsi, u64::from(!sum));
+        digest.update(bytes);
+        return digest.finalize() as u32;
+    }
     crc32c::crc32c_append(sum, bytes)
 }
 

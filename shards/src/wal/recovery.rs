@@ -175,7 +175,7 @@ fn frame_at<'a>(segment: &Segment<'a>, offset: usize, known_watermark: u32) -> O
     }
     let (number, sequence) = (header.u64()?, header.u64()?);
     let is_sound =
-        crc32c::crc32c_append(length, checked) == checksum || defect::is(Defect::IgnoredChecksum);
+        super::checksum_of(length, checked) == checksum || defect::is(Defect::IgnoredChecksum);
     let is_valid = is_sound && number == segment.number;
     is_valid.then_some(Frame { watermark, sequence, payload: frame.get(FRAME_HEADER_BYTES..)? })
 }

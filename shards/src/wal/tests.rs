@@ -655,3 +655,13 @@ fn frames_get_the_memory_of_earlier_ones_until_the_log_is_quiet() {
     writer.tick();
     assert_eq!(reused(&mut writer, 6), 0);
 }
+
+/// A log may have been summed by another library, on another processor.
+#[test]
+fn frames_of_any_length_have_the_checksums_that_they_always_had() {
+    let frame: Vec<u8> = (0..300_000_u32).map(|place| (place % 251) as u8).collect();
+    for length in (32..3_000).chain((3_000..300_000).step_by(4_099)) {
+        let checked = &frame[super::CHECKED_FROM..length as usize];
+        assert_eq!(super::checksum_of(length, checked), crc32c::crc32c_append(length, checked));
+    }
+}

@@ -474,7 +474,7 @@ fn seal(bytes: &mut Vec<u8>, watermark: u32, segment: u64, batch: BatchNumber) {
     bytes[12..16].copy_from_slice(&watermark.to_le_bytes());
     bytes[16..24].copy_from_slice(&segment.to_le_bytes());
     bytes[24..32].copy_from_slice(&batch.0.to_le_bytes());
-    let checksum = crc32c::crc32c_append(length, &bytes[CHECKED_FROM..]);
+    let checksum = super::checksum_of(length, &bytes[CHECKED_FROM..]);
     bytes[8..12].copy_from_slice(&checksum.to_le_bytes());
     bytes.resize(whole_blocks(bytes.len()), 0);
 }
