@@ -465,21 +465,48 @@ fn whole_request(input: &[u8], argument_bytes_max: usize) -> Option<(&[u8], &[u8
 }
 
 /// How many arguments the request has that `input` starts with, and what follows that number, if
-/// they are one to 999.
+/// they are one to 999 and eight bytes are there.
 #[inline(always)]
 fn few_arguments(input: &[u8]) -> Option<(usize, &[u8])> {
-    short_number_line(input.strip_prefix(b"*")?).filter(|&(count, _)| count > 0)
+    short_header(b'*', input).filter(|&(count, _)| count > 0)
 }
 
 /// The argument that `input` starts with and what follows it, if it is all there and sound.
 #[inline(always)]
 fn whole_argument(input: &[u8], bytes_max: usize) -> Option<(&[u8], &[u8])> {
-    let (length, behind) = match input {
-        [b'$', line @ ..] => short_number_line(line).or_else(|| long_length_line(line))?,
-        _ => return None,
-    };
-    let (content, rest) = behind.split_at_checked(length).filter(|_| length <= bytes_max)?;
-    Some((content, rest.strip_prefix(b"\r\n")?))
+    let long_header = || long_length_line(input.strip_prefix(b"$")?);
+    let (length, behind) = short_header(b'$', input).or_else(long_header)?;
+    let (line, rest) = behind.split_at_checked(length.checked_add(2)?)?;
+    Some((line.strip_suffix(b"\r\n").filter(|_| length <= bytes_max)?, rest))
+}
+
+/// The number of up to three digits on the line of this `kind` that `input` starts with, and what
+/// follows the line. Its bytes are looked at together, as one number, so with fewer than eight in
+/// all there is none.
+#[inline(always)]
+fn short_header(kind: u8, input: &[u8]) -> Option<(usize, &[u8])> {
+    let word = u64::from_le_bytes(*input.first_chunk()?) ^ u64::from(kind);
+    if let Some(number) = digits_of::<1>(word) {
+        return Some((number, &input[4..]));
+    }
+    if let Some(number @ 10..) = digits_of::<2>(word) {
+        return Some((number, &input[5..]));
+    }
+    digits_of::<3>(word).filter(|&number| number >= 100).map(|number| (number, &input[6..]))
+}
+
+/// The number that the bytes of `word` have, if from the lowest on they are a zero, so many digits,
+/// CR and LF.
+#[inline(always)]
+fn digits_of<const DIGITS: u32>(word: u64) -> Option<usize> {
+    let ones = (0..DIGITS).fold(0, |ones: u64, _| (ones | 1) << 8);
+    let line_end = u64::from(u16::from_le_bytes(*b"\r\n")) << (8 + 8 * DIGITS);
+    let digits = word ^ line_end ^ (ones * u64::from(b'0'));
+    // With six more, what is above nine no longer fits into four bits.
+    let wrong = (digits | digits.wrapping_add(6 * ones)) & !(0xf * ones);
+    let digit = |place: u32| (digits >> (8 + 8 * place) & 0xff) as usize;
+    let number = || (0..DIGITS).fold(0, |number, place| 10 * number + digit(place));
+    (wrong << (u64::BITS - 8 * (DIGITS + 3)) == 0).then(number)
 }
 
 /// Appends the first word of `text`, unquoted, to `out`, and returns what follows it.
@@ -675,6 +702,18 @@ mod tests {
             b"get ''\n".to_vec(),
         ]
         .concat()
+    }
+
+    #[test]
+    fn a_header_is_read_as_its_line_is_whichever_byte_is_wrong() {
+        for sound in [b"$0\r\n\r\n*1", b"$9\r\nabcd", b"$10\r\nabc", b"$999\r\nab"] {
+            for (place, byte) in (0..8).flat_map(|place| (0..=255).map(move |byte| (place, byte))) {
+                let mut input = *sound;
+                input[place] = byte;
+                let expected = input.strip_prefix(b"$").and_then(short_number_line);
+                assert_eq!(short_header(b'$', &input), expected, "{input:?}");
+            }
+        }
     }
 
     #[test]
