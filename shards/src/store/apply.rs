@@ -19,15 +19,12 @@ mod takeover;
 mod together;
 
 use super::arena::Address;
-use super::entries::{Content, Incoming, NO_DEADLINE};
+use super::entries::{Content, Incoming, NO_DEADLINE, Shape};
 use super::numbers::{Decimal, parse_signed, parse_unsigned};
 use super::policy::ActivePolicy;
 use super::stages::Part;
 use super::table::KeyHash;
-use super::{
-    Answer, DEADLINE_MAX, Lookup, Outcome, SHARD_BYTES_MAX, Store, accounted_bytes, point,
-    time_left,
-};
+use super::{Answer, DEADLINE_MAX, Lookup, Outcome, SHARD_BYTES_MAX, Store, point, time_left};
 use crate::collections::Kind;
 use crate::command::{Command, End, ExpireCondition, Expiry, Keys, Operation, SetCondition};
 use crate::ids::{Millis, Version};
@@ -394,8 +391,8 @@ impl Store {
     /// flags.
     #[inline]
     pub(super) fn is_too_large(&self, key: &[u8], value_len: usize) -> bool {
-        value_len as u64 > self.value_bytes_max
-            || accounted_bytes(key.len(), value_len, true, true) > self.bytes_max
+        let shape = Shape { key_len: key.len(), value_len, has_deadline: true, has_flags: true };
+        value_len as u64 > self.value_bytes_max || shape.exceeds(self.bytes_max)
     }
 
     fn set_refusal(

@@ -256,14 +256,14 @@ impl Arena {
     /// The bytes that every item has. Their fields need no check of bounds.
     #[inline]
     pub fn head(&self, address: Address) -> &[u8; ITEM_BYTES_MIN] {
-        let Some(head) = self.item(address).first_chunk() else { unreachable!("not an item") };
+        let Some(head) = self.bytes.array(address.position()) else { unreachable!("not an item") };
         head
     }
 
     /// The same, to be written.
     #[inline]
     pub fn head_mut(&mut self, address: Address) -> &mut [u8; ITEM_BYTES_MIN] {
-        let Some(head) = self.item_mut(address).first_chunk_mut() else {
+        let Some(head) = self.bytes.array_mut(address.position()) else {
             unreachable!("not an item")
         };
         head

@@ -179,12 +179,14 @@ fn term(hash: u64, key_len: usize, [flags, version, deadline]: [u64; 3]) -> u64 
 /// the C library costs more than the comparison.
 #[inline(always)]
 fn are_equal(one: &[u8], other: &[u8]) -> bool {
-    fn ends<const N: usize>(key: &[u8]) -> (Option<&[u8; N]>, Option<&[u8; N]>) {
-        (key.first_chunk(), key.last_chunk())
+    #[inline(always)]
+    fn have_same_ends<const N: usize>(one: &[u8], other: &[u8]) -> bool {
+        let last = one.len() - N;
+        (one[..N] == other[..N]) & (one[last..][..N] == other[last..][..N])
     }
     match one.len() {
-        8..16 => ends::<8>(one) == ends(other),
-        16..=32 => ends::<16>(one) == ends(other),
+        16..=32 => have_same_ends::<16>(one, other),
+        8..16 => have_same_ends::<8>(one, other),
         _ => one == other,
     }
 }

@@ -141,6 +141,20 @@ impl<const BYTES: usize, const REGION_BYTES: usize> Pieces<BYTES, REGION_BYTES> 
         &mut self.regions[position / REGION_BYTES].bytes_mut()[position % REGION_BYTES..]
     }
 
+    /// So many bytes from the one at `position` on, for one check of bounds within their region.
+    #[inline(always)]
+    pub fn array<const N: usize>(&self, position: usize) -> Option<&[u8; N]> {
+        let start = position % REGION_BYTES;
+        self.regions.get(position / REGION_BYTES)?.bytes().get(start..start + N)?.first_chunk()
+    }
+
+    /// The same, to be written.
+    #[inline(always)]
+    pub fn array_mut<const N: usize>(&mut self, position: usize) -> Option<&mut [u8; N]> {
+        let (region, start) = (position / REGION_BYTES, position % REGION_BYTES);
+        self.regions.get_mut(region)?.bytes_mut().get_mut(start..start + N)?.first_chunk_mut()
+    }
+
     /// Asks for the byte at `position`, and for the one that lies `further_bytes` behind it.
     /// Neither need exist. Loops of these are faster the less else they do (`warm.rs`).
     #[inline(always)]

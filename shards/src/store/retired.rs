@@ -93,8 +93,8 @@ impl Retired {
         self.add(Some(store.entries), Some(store.table), Some(store.expiry));
     }
 
-    /// How many flushes have left something that is not freed yet. A table takes longer than the
-    /// few entries that may have been in it.
+    /// How many flushes have left something that is not freed yet. A table may take longer than
+    /// the entries that were in it.
     pub fn waiting(&self) -> usize {
         self.entries.len().max(self.tables.len()).max(self.indexes.len())
     }

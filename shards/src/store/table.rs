@@ -276,23 +276,38 @@ impl Part {
     }
 }
 
+/// The chunk in which the search for a key begins. To find it takes longer than to look into it.
+#[derive(Clone, Copy)]
+pub(super) struct Home<'a>(&'a Chunk);
+
+impl Home<'_> {
+    /// That of all keys in a part without chunks.
+    pub const EMPTY: Self = Home(&Chunk::EMPTY);
+
+    /// Asks for it.
+    #[inline]
+    pub fn prefetch(self) {
+        self.0.prefetch();
+    }
+}
+
 /// Finds entries by key.
 #[derive(Debug)]
 pub(super) struct Table {
-    parts: Vec<Part>,
+    parts: Box<[Part; 1 << PART_BITS]>,
     len: usize,
 }
 
 impl Table {
     /// An empty table.
     pub fn new() -> Self {
-        Table { parts: (0..1 << PART_BITS).map(|_| Part::default()).collect(), len: 0 }
+        Table { parts: Box::new(std::array::from_fn(|_| Part::default())), len: 0 }
     }
 
     /// Takes all keys out at once.
     pub fn take_all(&mut self) -> Table {
         let taken = std::mem::replace(self, Table::new());
-        for (part, former) in self.parts.iter_mut().zip(&taken.parts) {
+        for (part, former) in self.parts.iter_mut().zip(taken.parts.iter()) {
             part.changes = former.changes;
             part.changes.count();
         }
@@ -361,34 +376,37 @@ impl Table {
         chunks.prefetch_way(hash.home(chunks.len()));
     }
 
-    /// Asks for that chunk.
+    /// That chunk.
     #[inline]
-    pub fn prefetch_chunk(&self, hash: KeyHash) {
+    pub fn home(&self, hash: KeyHash) -> Home<'_> {
         let chunks = &self.parts[hash.part()].chunks;
-        if chunks.len() > 0 {
-            chunks.get(hash.home(chunks.len())).prefetch();
-        }
+        if chunks.len() == 0 { Home::EMPTY } else { Home(chunks.get(hash.home(chunks.len()))) }
     }
 
-    /// The entry that a key with this hash most likely has: no key is compared. [`Address::NONE`]
-    /// if it has none for certain. `runner_up` is told of a second one that is at hand.
-    #[inline]
-    pub fn candidate(&self, hash: KeyHash, runner_up: impl FnOnce(Address)) -> Address {
-        let part = &self.parts[hash.part()];
-        for number in part.route(hash) {
-            let chunk = part.chunks.get(number);
-            let mut addresses = chunk.places_of(hash.tag()).map(|place| chunk.address(place));
-            if let Some(first) = addresses.next() {
-                if let Some(second) = addresses.next() {
-                    runner_up(second);
-                }
-                return first;
-            }
-            if chunk.passed() == 0 {
-                break;
-            }
+    /// The entry that a key with this hash and home most likely has: no key is compared.
+    /// [`Address::NONE`] if it has none for certain. `runner_up` is told of a second one that is at
+    /// hand.
+    #[inline(always)]
+    pub fn candidate(
+        &self,
+        hash: KeyHash,
+        Home(chunk): Home<'_>,
+        runner_up: impl FnOnce(Address),
+    ) -> Address {
+        let mut addresses = chunk.places_of(hash.tag()).map(|place| chunk.address(place));
+        let Some(first) = addresses.next() else {
+            return if chunk.passed() == 0 { Address::NONE } else { self.stray_candidate(hash) };
+        };
+        if let Some(second) = addresses.next() {
+            runner_up(second);
         }
-        Address::NONE
+        first
+    }
+
+    /// The same for a key that is not at home.
+    #[inline(never)]
+    fn stray_candidate(&self, hash: KeyHash) -> Address {
+        self.find(hash, |_| true).unwrap_or(Address::NONE)
     }
 
     /// The entry whose key has this name; nothing if there are two.
@@ -433,7 +451,7 @@ impl Table {
 
     /// Gives back room that was reserved for keys which did not come.
     pub fn fit(&mut self, keys: &impl Keys) {
-        for part in &mut self.parts {
+        for part in self.parts.iter_mut() {
             let chunks = chunks_for(part.len);
             if part.chunks.len() > more_chunks(chunks) {
                 part.resize(chunks, keys);
@@ -499,8 +517,9 @@ impl Table {
     /// whole parts. Returns how many.
     pub fn tear_down(&mut self, count_max: usize) -> usize {
         let mut count = 0;
+        let mut left = self.parts.iter_mut().filter(|part| part.chunks.len() > 0);
         while count < count_max
-            && let Some(part) = self.parts.pop()
+            && let Some(part) = left.next().map(std::mem::take)
         {
             count += 1 + part.chunks.groups().len();
         }
@@ -510,7 +529,7 @@ impl Table {
     /// Counts the keys anew, for tests.
     pub fn check(&self, keys: &impl Keys) {
         let mut len = 0;
-        for part in &self.parts {
+        for part in self.parts.iter() {
             let mut passed = vec![0_u32; part.chunks.len()];
             for (number, chunk) in part.chunks.iter().enumerate() {
                 for place in (0..WIDTH).filter(|place| chunk.tag(*place) != NO_TAG) {

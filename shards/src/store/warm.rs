@@ -26,7 +26,7 @@ use super::Store;
 use super::arena::Address;
 use super::policy::Policy as _;
 use super::prefetch::prefetch_bytes;
-use super::table::{Changes, KeyHash};
+use super::table::{Changes, Home, KeyHash};
 
 /// Commands, or touches, walked through at once. More would push the first ones out of the nearest
 /// cache.
@@ -185,24 +185,35 @@ impl Store {
         if group.has_long_values {
             self.prefetch_beginnings(group);
         }
-        for (place, key) in wanted[..group.count].iter().enumerate() {
-            if let Some(&later) = group.addresses[..group.count].get(place + AGAIN_KEYS) {
+        let addresses = &mut group.addresses[..group.count];
+        for place in 0..addresses.len() {
+            if let Some(&later) = addresses.get(place + AGAIN_KEYS) {
                 self.entries.prefetch_start(later);
             }
-            let address = &mut group.addresses[place];
-            if address.is_some() && !self.entries.is_key(*address, key) {
-                *address = self.find(group.hashes[place], key).unwrap_or(Address::NONE);
+            let (key, address) = (wanted[place], &mut addresses[place]);
+            let neighbours = &mut group.neighbours[place];
+            if !address.is_some() {
+                *neighbours = [Address::NONE; 2];
+            } else if self.entries.is_key(*address, key) {
+                *neighbours = self.entries.prefetch_end(*address);
+            } else {
+                (*address, *neighbours) = self.find_instead(group.hashes[place], key);
             }
-            group.neighbours[place] = match address.some() {
-                Some(entry) => self.entries.prefetch_end(entry),
-                None => [Address::NONE; 2],
-            };
         }
         if access == Access::Write {
             self.prefetch_heads(&group.neighbours[..group.count]);
             if self.expiry.first().is_some() {
                 group.entries().for_each(|entry| self.expiry.prefetch(self.entries.due(entry)));
             }
+        }
+    }
+
+    /// The entry of a key whose candidate was another's, and its neighbours.
+    #[inline(never)]
+    fn find_instead(&self, hash: KeyHash, key: &[u8]) -> (Address, [Address; 2]) {
+        match self.find(hash, key) {
+            Some(entry) => (entry, self.entries.prefetch_end(entry)),
+            None => (Address::NONE, [Address::NONE; 2]),
         }
     }
 
@@ -252,10 +263,10 @@ impl Store {
         }
         let reads = group[..count].iter().flatten();
         reads.clone().for_each(|&(store, hash)| store.table.prefetch_way(hash));
-        reads.clone().for_each(|&(store, hash)| store.table.prefetch_chunk(hash));
+        reads.clone().for_each(|&(store, hash)| store.table.home(hash).prefetch());
         let mut found = [Address::NONE; WARM_COMMANDS_MAX];
         for (address, &(store, hash)) in found.iter_mut().zip(reads.clone()) {
-            *address = store.table.candidate(hash, |other| store.entries.prefetch_start(other));
+            *address = store.candidate(hash, store.table.home(hash));
         }
         let entries =
             reads.zip(found).filter_map(|(read, address)| Some((read.0, address.some()?)));
@@ -296,14 +307,24 @@ impl Store {
             *as_of = self.table.changes(hash);
             self.table.prefetch_way(hash);
         }
-        hashes.iter().for_each(|&hash| self.table.prefetch_chunk(hash));
+        let homes = &mut [Home::EMPTY; WARM_COMMANDS_MAX][..count];
+        for (home, &hash) in homes.iter_mut().zip(hashes) {
+            *home = self.table.home(hash);
+            home.prefetch();
+        }
         for (place, (address, &hash)) in group.addresses.iter_mut().zip(hashes).enumerate() {
-            if let Some(&later) = hashes.get(place + AGAIN_KEYS) {
-                self.table.prefetch_chunk(later);
+            if let Some(later) = homes.get(place + AGAIN_KEYS) {
+                later.prefetch();
             }
-            *address = self.table.candidate(hash, |other| self.entries.prefetch_start(other));
+            *address = self.candidate(hash, homes[place]);
         }
         group.addresses[..count].iter().for_each(|&entry| self.entries.prefetch_start(entry));
+    }
+
+    /// The entry that a key most likely has. A second one that it may have is asked for.
+    #[inline(always)]
+    fn candidate(&self, hash: KeyHash, home: Home<'_>) -> Address {
+        self.table.candidate(hash, home, |other| self.entries.prefetch_start(other))
     }
 
     /// Asks for what the next eviction will need, after one has brought the beginning of its
@@ -315,6 +336,6 @@ impl Store {
             self.entries.prefetch_start(next);
         }
         self.expiry.prefetch(self.entries.due(victim));
-        self.table.prefetch_chunk(self.hash(self.entries.get(victim).key()));
+        self.table.home(self.hash(self.entries.get(victim).key())).prefetch();
     }
 }

@@ -134,6 +134,14 @@ impl Shape {
         };
         item + expiry + block
     }
+
+    /// Whether it counts for more than so many bytes. Nearly always it is so far from the limit of
+    /// a store that the formula is not needed.
+    #[inline]
+    pub fn exceeds(self, bytes: u64) -> bool {
+        let at_most = 2 * (self.key_len + self.value_len) + ITEM_BYTES_MAX;
+        at_most as u64 > bytes && self.accounted_bytes() > bytes
+    }
 }
 
 /// What an item is made for.
@@ -467,4 +475,20 @@ fn half_at(bytes: &[u8], at: usize) -> u32 {
     let mut half = [0; 4];
     half.copy_from_slice(&bytes[at..at + 4]);
     u32::from_le_bytes(half)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_exceeds_a_limit_from_one_byte_below_what_it_counts_for() {
+        for value_len in (0..2 * ITEM_BYTES_MAX).chain([1 << 20, 16 << 20]) {
+            for key_len in [0, 16, 256, 65_535] {
+                let shape = Shape { key_len, value_len, has_deadline: true, has_flags: true };
+                let bytes = shape.accounted_bytes();
+                assert!(shape.exceeds(bytes - 1) && !shape.exceeds(bytes), "{shape:?}");
+            }
+        }
+    }
 }

@@ -34,7 +34,7 @@ const DISTANCES_AT: usize = PASSED_AT + 1;
 const ADDRESSES_AT: usize = CHUNK_BYTES - 4 * WIDTH;
 
 impl Chunk {
-    const EMPTY: Chunk = Chunk([NO_TAG; CHUNK_BYTES]);
+    pub const EMPTY: Chunk = Chunk([NO_TAG; CHUNK_BYTES]);
 
     #[inline]
     fn tags(&self) -> &[u8] {
