@@ -23,7 +23,7 @@ use crate::command::{
 use crate::headroom::HeadroomBuffer;
 use crate::ids::{Index, Millis, Version};
 use crate::raft_log::SPARE_SHARE;
-use crate::store::{Opening, Steps, TOUCH_BYTES};
+use crate::store::{LINE_BYTES, Opening, Steps, TOUCH_BYTES, prefetch_at};
 
 /// Commands in one entry, at most, where a transaction counts for those within it: as many as a
 /// version has ordinals.
@@ -127,7 +127,7 @@ impl EntryBuilder {
 
     fn of_one_write(bytes: HeadroomBuffer) -> Self {
         debug_assert!(is_one_write(&bytes[COMMANDS_START..]), "not a write command");
-        let weight = Weight::of(&bytes[COMMANDS_START..]);
+        let weight = weight_in_entry(&bytes[COMMANDS_START..]);
         EntryBuilder { bytes, commands: 1, weight, reserved: 0 }
     }
 
@@ -151,13 +151,11 @@ impl EntryBuilder {
         self.bytes.len().saturating_sub(COMMANDS_START)
     }
 
-    /// Whether this command may still be added. The first always may. A claim or a release stays
-    /// alone, since a leader keeps whole entries back for the one, and lets the other overtake.
+    /// Whether this command may still be added. The first always may.
     #[inline]
     pub fn has_room_for(&self, encoded: &[u8]) -> bool {
-        let Weight { steps, labor } = Weight::of(encoded);
-        let is_one_too_many =
-            is_encoded_claiming(encoded) || (labor > 0 && self.weight.labor >= ENTRY_LABOR_MAX);
+        let Weight { steps, labor } = weight_in_entry(encoded);
+        let is_one_too_many = labor > 0 && self.weight.labor >= ENTRY_LABOR_MAX;
         self.is_empty() || (!self.is_full_with(steps, encoded.len()) && !is_one_too_many)
     }
 
@@ -169,7 +167,6 @@ impl EntryBuilder {
     fn is_full_with(&self, steps: usize, command_bytes: usize) -> bool {
         self.weight.steps + steps > ENTRY_COMMANDS_MAX
             || self.bytes_len() + command_bytes > ENTRY_BYTES_MAX
-            || is_encoded_claiming(self.encoded())
     }
 
     /// If a command of `next_bytes` would let it grow, it grows at once for commands of
@@ -204,7 +201,7 @@ impl EntryBuilder {
         }
         self.bytes.buffer_mut().extend_from_slice(encoded);
         self.commands += 1;
-        let Weight { steps, labor } = Weight::of(encoded);
+        let Weight { steps, labor } = weight_in_entry(encoded);
         self.weight.steps += steps;
         self.weight.labor += labor;
         assert!(self.weight.steps <= ENTRY_COMMANDS_MAX, "the entry had no room for this command");
@@ -254,6 +251,18 @@ impl EntryBuilder {
             end.extend_from_slice(&secret.to_le_bytes());
         }
         bytes
+    }
+}
+
+/// What a write takes of an entry. A claim or a release takes all steps and so stays alone, since a
+/// leader keeps whole entries back for the one, and lets the other overtake.
+#[inline(always)]
+fn weight_in_entry(encoded: &[u8]) -> Weight {
+    let weight = Weight::of(encoded);
+    if is_encoded_claiming(encoded) {
+        Weight { steps: ENTRY_COMMANDS_MAX, ..weight }
+    } else {
+        weight
     }
 }
 
@@ -391,6 +400,10 @@ fn check_secret(body: &[u8], before: Option<u64>) -> Result<u64, EntryError> {
     if secret == 0 || before.is_some() { Err(EntryError::BadSecret) } else { Ok(secret) }
 }
 
+/// How far ahead a check asks for memory. Each command tells where the next one is, so that the
+/// processor would wait for them one after the other.
+const CHECK_AHEAD_BYTES: usize = 2 << 10;
+
 /// The numbers of commands and of steps in the body of a batch, and their encoding.
 fn check_batch(body: &[u8]) -> Result<(usize, usize, &[u8]), EntryError> {
     let (count, encoded) = body.split_first_chunk().ok_or(EntryError::Truncated)?;
@@ -400,6 +413,10 @@ fn check_batch(body: &[u8]) -> Result<(usize, usize, &[u8]), EntryError> {
     }
     let (mut rest, mut steps) = (encoded, count);
     for _ in 0..count {
+        if rest.len() > CHECK_AHEAD_BYTES {
+            prefetch_at(rest, CHECK_AHEAD_BYTES);
+            prefetch_at(rest, CHECK_AHEAD_BYTES + LINE_BYTES);
+        }
         if is_encoded_transaction(rest) {
             let (length, within) = check_transaction(rest)?;
             (rest, steps) = (&rest[length..], steps + within - 1);

@@ -56,7 +56,7 @@ impl Courier<'_> {
         &mut self,
         shard: ShardId,
         view: LeaderView,
-        origin: Origin,
+        origin: &Origin,
         outcome: &Outcome<'_>,
         operation: &Operation<'_>,
     ) {
@@ -72,14 +72,14 @@ impl Courier<'_> {
                 self.work.note_area(search_bytes(outcome.status, outcome.number));
             }
         }
-        let waiting_bytes = || match origin {
+        let waiting_bytes = || match *origin {
             Origin::Local(_) => 0,
             Origin::Remote { to, .. } => self.outbox.waiting_before_reply(to, value_len),
         };
         if let Err(status) = self.work.take_value(value_len, operation, waiting_bytes) {
-            return self.fail(shard, view, &[origin], status);
+            return self.fail(shard, view, &[*origin], status);
         }
-        match origin {
+        match *origin {
             Origin::Local(token) => outcome.push_to(self.replies, token),
             Origin::Remote { to, batch, ordinal } => {
                 if let Some(frame) = self.outbox.reply_frame(to, value_len) {

@@ -49,7 +49,9 @@ pub(crate) use compaction::ANSWER_BYTES_REUSED;
 pub(crate) use digest::{absorb, hash_bytes};
 pub(crate) use numbers::parse_signed;
 pub use prefetch::prefetch_fields;
-pub(crate) use prefetch::{prefetch_address, prefetch_bytes};
+pub(crate) use prefetch::{
+    LINE_BYTES, prefetch_address, prefetch_at, prefetch_bytes, prefetch_items,
+};
 pub use scan::{SCANNED_KEYS_MAX, scanned_keys};
 pub use scrub::ScrubProgress;
 pub use snapshot::{RestoreError, Restorer, SnapshotProgress};

@@ -58,3 +58,13 @@ pub fn prefetch_fields<T>(value: &T) {
 pub fn prefetch_bytes(bytes: &[u8], bytes_max: usize) {
     bytes[..bytes.len().min(bytes_max)].iter().step_by(LINE_BYTES).for_each(prefetch);
 }
+
+/// Asks for the first `bytes_max` of a list, and not for what its items lead to. Without a hint it
+/// does nothing.
+#[inline]
+pub fn prefetch_items<T>(items: &[T], bytes_max: usize) {
+    let start = items.as_ptr().cast::<u8>();
+    for offset in (0..size_of_val(items).min(bytes_max)).step_by(LINE_BYTES) {
+        prefetch_address(start.wrapping_add(offset));
+    }
+}

@@ -24,9 +24,9 @@ use crate::reply::Status;
 use crate::store::{Answer, Lookup, Opening, ReadOutcome, prefetch_bytes};
 use crate::upkeep;
 
-/// An entry has left the processor's caches by the time that it is committed. Behind so many bytes
-/// of it the processor fetches ahead by itself.
-const PREFETCHED_BYTES_MAX: usize = 4 << 10;
+/// An entry has left the processor's caches by the time that it is committed. So has the list of
+/// who waits for it. So many bytes of each are asked for at once, and the rest come on the way.
+const PREFETCHED_BYTES_MAX: usize = 2 << 10;
 /// Longer entries have commands enough to be warmed by themselves, or gain nothing by it.
 const FEW_COMMANDS_BYTES_MAX: usize = 512;
 /// About as many small commands as a store warms at once.
@@ -256,6 +256,7 @@ impl Replica {
             self.run_batch(reader.stamp(), &batch, None, courier);
             self.reads.recycle(batch);
         }
+        own.waiting.prefetch(PREFETCHED_BYTES_MAX);
         let mut reads_ahead = own.riders.batch().ahead();
         let mut riders = own.riders.iter();
         let mut rider = riders.next();
@@ -270,13 +271,18 @@ impl Replica {
             }
             let is_swapped = defect::is(Defect::SwappedReplies) && place ^ 1 < reader.len();
             let whose = if is_swapped { place ^ 1 } else { place };
-            let origin = own.waiting.at(whose).map(|(origin, _)| origin);
+            let origin = own.waiting.origin(whose);
             let told = origin.filter(|_| self.can_tell(&command.operation));
             let answer = if told.is_some() { Answer::Wanted } else { Answer::Unwanted };
             let outcome = self.store.apply_next(&mut steps, &command, answer);
             match told {
                 Some(to) => courier.deliver(self.shard, view, to, &outcome, &command.operation),
-                None => courier.fail(self.shard, view, origin.as_slice(), Status::ReplicaStopped),
+                None => courier.fail(
+                    self.shard,
+                    view,
+                    origin.copied().as_slice(),
+                    Status::ReplicaStopped,
+                ),
             }
         }
         for (_, parcel) in rider.into_iter().chain(riders) {
@@ -402,7 +408,7 @@ impl Replica {
         }
         match self.held_keys.read(&mut self.store, lookup, command, running) {
             ReadOutcome::Done(outcome) => {
-                courier.deliver(self.shard, view, parcel.origin, &outcome, &command.operation);
+                courier.deliver(self.shard, view, &parcel.origin, &outcome, &command.operation);
             }
             ReadOutcome::Due => self.reads.push_due(parcel, running, barred_by),
         }

@@ -135,7 +135,7 @@ impl Replica {
 /// If an entry begins with a transaction: its key, and who has sent it.
 fn transaction_of(gathered: &Gathered) -> Option<(&[u8], Claimant)> {
     let key = key_of_transaction(gathered.builder.encoded())?;
-    Some((key, claimant(gathered.waiting.at(0)?.0)))
+    Some((key, claimant(*gathered.waiting.origin(0)?)))
 }
 
 fn key_of_transaction(encoded: &[u8]) -> Option<&[u8]> {

@@ -74,7 +74,7 @@ impl Replica {
         if let ReadOutcome::Done(outcome) = self.store.read(&command, stamp) {
             self.operations += 1;
             courier.counts.stale += 1;
-            courier.deliver(self.shard, view, parcel.origin, &outcome, &command.operation);
+            courier.deliver(self.shard, view, &parcel.origin, &outcome, &command.operation);
             return true;
         }
         false
@@ -215,7 +215,7 @@ impl Replica {
             match self.held_keys.read(&mut self.store, lookup, &command, reads.running) {
                 ReadOutcome::Done(outcome) => {
                     courier.counts.follower += 1;
-                    courier.deliver(shard, view, parcel.origin, &outcome, &command.operation);
+                    courier.deliver(shard, view, &parcel.origin, &outcome, &command.operation);
                 }
                 ReadOutcome::Due => {
                     self.follower_reads.push_due(&parcel, reads);

@@ -7,6 +7,7 @@
 use super::super::reads::ReadBatch;
 use super::super::{Origin, Parcel};
 use crate::ids::Nanos;
+use crate::store::prefetch_items;
 
 /// The origins of an entry's commands, in the order of the commands.
 #[derive(Debug)]
@@ -46,6 +47,18 @@ impl Waiting {
     pub(super) fn at(&self, place: usize) -> Option<(Origin, Nanos)> {
         let &(origin, deadline) = self.origins.get(place)?;
         origin.map(|origin| (origin, deadline))
+    }
+
+    /// Who that is, where it lies: a processor waits long for the fields of a copy.
+    #[inline]
+    pub(super) fn origin(&self, place: usize) -> Option<&Origin> {
+        self.origins.get(place)?.0.as_ref()
+    }
+
+    /// Asks for so many bytes of it.
+    #[inline]
+    pub(super) fn prefetch(&self, bytes_max: usize) {
+        prefetch_items(&self.origins, bytes_max);
     }
 
     /// Takes out who waits for the command at `place`.

@@ -48,7 +48,7 @@ impl Replica {
                     expires_at: None,
                     value: None,
                 };
-                courier.deliver(shard, view, origin, &outcome, &command.operation);
+                courier.deliver(shard, view, &origin, &outcome, &command.operation);
             }
         }
     }
