@@ -88,7 +88,20 @@ pub struct RespReply {
 
 impl RespReply {
     /// Appends the reply. `held` is what its request left for it.
-    pub fn render(self, reply: &Reply, value: Option<&[u8]>, held: &[u8], out: &mut Vec<u8>) {
+    #[inline(always)]
+    pub fn render(&self, reply: &Reply, value: Option<&[u8]>, held: &[u8], out: &mut Vec<u8>) {
+        // Most replies of a cache are one of these two, for which a call costs more than they do.
+        let is_plain =
+            reply.status == Status::Ok && !self.is_silent && Kind::of_flags(reply.flags).is_none();
+        match (self.shape, value) {
+            (Shape::Ok, _) if is_plain => encode::ok(out),
+            (Shape::Value, Some(value)) if is_plain => encode::bulk(out, value),
+            _ => self.render_any(reply, value, held, out),
+        }
+    }
+
+    #[inline(never)]
+    fn render_any(&self, reply: &Reply, value: Option<&[u8]>, held: &[u8], out: &mut Vec<u8>) {
         use Status::{ConditionFailed, Exists, NotFound, Ok};
         if self.is_silent {
             return;
@@ -112,7 +125,7 @@ impl RespReply {
                     None => encode::error(out, errors::of_status(Status::Invalid).as_bytes()),
                 }
             }
-            (Shape::Together(summary), Ok) => summary.render(self, value.unwrap_or_default(), out),
+            (Shape::Together(summary), Ok) => summary.render(*self, value.unwrap_or_default(), out),
             (Shape::StringOrNil, Ok) if kind.is_some() => encode::nil(out, self.version),
             (Shape::Value | Shape::Length, Ok) if kind.is_some() => {
                 encode::error(out, errors::WRONG_KIND.as_bytes());

@@ -140,6 +140,12 @@ impl Slot {
         }
     }
 
+    /// Whether it waits for a single reply, of which no window has to learn.
+    #[inline]
+    fn is_plain(&self) -> bool {
+        self.waiting > 0 && self.aggregate == Aggregate::Single && self.question_weight == 0
+    }
+
     /// Whether it is only known how long its reply is when that is put into words.
     #[inline]
     fn may_be_withheld(&self) -> bool {
@@ -278,7 +284,49 @@ impl ReplyQueue {
 
     /// Takes the engine's reply to one of the requests. `value` is the reply's value. What more
     /// there is to ask goes to `requests`.
+    ///
+    /// This is the hot path: a request of one part, which is not among the [`Questions`], is done
+    /// and has all of a short value or none. Its slot is looked for once. Whatever else needs a
+    /// look belongs in [`reply_to_any`](Self::reply_to_any).
+    #[inline]
     pub fn reply(
+        &mut self,
+        reply: &Reply,
+        value: Option<&[u8]>,
+        buffers: &mut BufferPool,
+        requests: &mut RequestBatch,
+    ) {
+        let offset = reply.token.sequence.wrapping_sub(self.head) as usize;
+        let (length, replies) = (value.map_or(0, <[u8]>::len), self.slots.len());
+        let is_short_and_whole = || {
+            length < APART_BYTES_MIN
+                && reply.number <= length as u64
+                && self.has_room_for_string(length)
+        };
+        let is_plain = matches!(reply.status, Status::Ok | Status::NotFound)
+            && (value.is_none() || is_short_and_whole());
+        let Some(slot) = self.slots.get_mut(offset).filter(|slot| is_plain && slot.is_plain())
+        else {
+            return self.reply_to_any(reply, value, buffers, requests);
+        };
+        let out = match offset {
+            0 => self.output.end_for(buffers, length, replies),
+            _ => &mut self.stash.bytes,
+        };
+        let start = out.len();
+        slot.context.render(reply, value, self.held.get(slot.held), out);
+        slot.waiting = 0;
+        if offset > 0 {
+            slot.encoded = self.stash.keep_from(start);
+        }
+        let (shard, is_write) = (slot.shard, slot.is_write);
+        self.settle(shard, is_write);
+        self.go_on_behind(offset, buffers, requests);
+    }
+
+    /// The way that every reply can take.
+    #[inline(never)]
+    fn reply_to_any(
         &mut self,
         reply: &Reply,
         value: Option<&[u8]>,
@@ -292,7 +340,7 @@ impl ReplyQueue {
         if is_read && is_long_collection {
             // Who wanted a string is told of the wrong kind, however long that is.
             let reply = Reply { status: Status::Ok, number: 0, ..*reply };
-            return self.reply(&reply, Some(&[]), buffers, requests);
+            return self.reply_to_any(&reply, Some(&[]), buffers, requests);
         }
         let length = value.map_or(0, <[u8]>::len);
         if !self.has_room_for_string(length)
@@ -301,7 +349,7 @@ impl ReplyQueue {
             && !(partial.is_followed && self.make_room(self.buffered_bytes(), length))
         {
             let refusal = Reply { status: Status::Overloaded, ..*reply };
-            return self.reply(&refusal, None, buffers, requests);
+            return self.reply_to_any(&refusal, None, buffers, requests);
         }
         match self.slots.get(offset).filter(|slot| slot.waiting > 0) {
             Some(slot) if slot.aggregate == Aggregate::Single => {
@@ -329,6 +377,17 @@ impl ReplyQueue {
             _ if self.long_reads.is_empty() => return,
             _ => self.reply_to_long_read(reply, value, buffers, requests),
         }
+        self.go_on_behind(offset, buffers, requests);
+    }
+
+    /// Does what follows from a reply to the slot at `offset`.
+    #[inline(always)]
+    fn go_on_behind(
+        &mut self,
+        offset: usize,
+        buffers: &mut BufferPool,
+        requests: &mut RequestBatch,
+    ) {
         // Before a request of many keys becomes output, as it can still be refused.
         self.check_overflow();
         if offset == 0 {

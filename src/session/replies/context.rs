@@ -19,8 +19,9 @@ pub enum ReplyContext {
 impl ReplyContext {
     /// Appends the encoding of `reply` to `out`. `held` is what the request left with
     /// [`ReplyQueue::hold`](super::ReplyQueue::hold).
+    #[inline(always)]
     pub(super) fn render(
-        self,
+        &self,
         reply: &Reply,
         value: Option<&[u8]>,
         held: &[u8],
