@@ -82,7 +82,7 @@ class Goal:
 
 
 def number(value, decimals):
-    return "not in the run" if math.isinf(value) else f"{value:,.{decimals}f}"
+    return "beyond the run" if math.isinf(value) else f"{value:,.{decimals}f}"
 
 
 def turns(rows, operation, pipeline, contestant):
@@ -179,6 +179,7 @@ GOALS = [
          cpu_per_set, "≤", [3, 4]),
     Goal("linearizable GETs of three nodes over one redis-server's, pipeline 16", "reads",
          over("redis", "coracle", ["throughput"], ["GET"], [16]), "≥", [1.2]),
+    # Each of the three answers a third.
     Goal("CPU of the busiest node per GET when all three replicas answer, over that when the "
          "leader does", "reads",
          over("coracle-shard", "coracle-shard-replicas", ["busiest_server_cpu_us"], ["GET-shard"],
