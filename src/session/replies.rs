@@ -31,6 +31,8 @@ mod output;
 mod parts;
 mod questions;
 mod stash;
+#[cfg(test)]
+mod tests;
 
 use std::collections::VecDeque;
 use std::rc::Rc;
