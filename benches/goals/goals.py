@@ -10,7 +10,12 @@ import math
 import operator
 import os
 import statistics
+import sys
 from typing import Callable
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "versus"))
+
+from report import by_turn, half
 
 ROUNDS_MIN = 5
 
@@ -44,8 +49,7 @@ class Figure:
         """The range of the middle half; of fewer than ten values, that of all."""
         if len(self.values) < 10 or math.inf in self.values:
             return min(self.values), max(self.values)
-        low, _, high = statistics.quantiles(self.values, n=4, method="inclusive")
-        return low, high
+        return half(self.values)
 
 
 @dataclasses.dataclass
@@ -96,11 +100,7 @@ def absolute(field, runs):
 
 
 def relative(field, ours, theirs):
-    """Turn by turn, since what disturbs a machine meets both of a pair. A turn in which the peer
-    has done nothing says nothing."""
-    pairs = zip(ours, theirs, strict=True)
-    return Figure([own[field] / other[field] for own, other in pairs if other[field]],
-                  sum(run["errors"] for run in ours + theirs))
+    return Figure(by_turn(field, ours, theirs), sum(run["errors"] for run in ours + theirs))
 
 
 def over(peer, contestant, fields, operations, pipelines):

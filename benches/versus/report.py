@@ -43,14 +43,19 @@ def summarize(operation, results, **more):
 
 
 def compare(row, base, name, field):
-    """Adds the median of the ratios by turn to a row, and the range that half of them are in. What
-    disturbs the machine for some turns meets all contestants, and would otherwise decide whose
-    median it is. None where the base is nothing: a short turn may have used less than a tick of
-    the clock."""
-    pairs = zip(row["turns"], base["turns"])
-    ratios = [own[field] / other[field] for own, other in pairs if other[field]]
+    """Adds the median of the ratios by turn to a row, and the range that half of them are in. None
+    where there are too few."""
+    ratios = by_turn(field, row["turns"], base["turns"])
     row[name] = statistics.median(ratios) if ratios else None
     row[f"{name}_half"] = half(ratios) if len(ratios) > 1 else None
+
+
+def by_turn(field, ours, theirs):
+    """The ratios of a figure, turn by turn. What disturbs the machine for some turns meets all
+    contestants, and would otherwise decide whose median it is. A turn in which theirs is nothing
+    says nothing: a short one may have used less than a tick of the clock."""
+    return [own[field] / other[field] for own, other in zip(ours, theirs, strict=True)
+            if other[field]]
 
 
 def half(values):
