@@ -187,9 +187,8 @@ GOALS = [
     Goal("p99 / p99.9 of three nodes over one redis-server's, at random arrivals and half of the "
          "lower peak without pipelining", "latency",
          over("redis", "coracle", ["p99_us", "p999_us"], ["open"], [None]), "≤", [1.5, 1.5]),
-    *overload_goals("answered when twice the peak is offered, with `--shed-after 250ms`, % of the "
-                    "peak", "overload-shed"),
-    *overload_goals("the same without that setting, as by default", "overload"),
+    *overload_goals("answered when twice the peak is offered, % of the peak", "overload"),
+    *overload_goals("the same with `--shed-after 250ms`", "overload-shed"),
     Goal("memory for each of 10,000 idle connections, bytes", "connections", bytes_per_connection,
          "≤", [4096], 0),
     Goal("… p99 of 50 active ones, over that without them", "connections", p99_beside_idle,

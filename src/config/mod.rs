@@ -182,6 +182,9 @@ pub struct NodeConfig {
     pub request_deadline: Duration,
     /// For how long a connection may be behind at a full core before it is refused; zero for ever.
     pub shed_after: Duration,
+    /// How long the requests of a connection that reads and writes may keep waiting at a full core
+    /// before it is refused; zero for ever.
+    pub shed_mixed_after: Duration,
     /// For how long a core may keep requests waiting and go on leading; zero for any time.
     pub leader_delay_max: Duration,
     /// For how long a core looks for more work before it sleeps.
@@ -255,6 +258,7 @@ impl NodeConfig {
             value_bytes_max: reader.read("value_bytes_max", value_size)?,
             request_deadline: reader.duration("request_deadline", 100, 60_000)?,
             shed_after: reader.duration("shed_after", 0, 60_000)?,
+            shed_mixed_after: reader.duration("shed_mixed_after", 0, 60_000)?,
             leader_delay_max: reader.duration("leader_delay_max", 0, 400)?,
             busy_poll: reader.duration("busy_poll", 0, 1_000)?,
             touch_interval: reader.duration("touch_interval", 0, 3_600_000)?,

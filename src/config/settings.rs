@@ -252,12 +252,20 @@ pub const SETTINGS: &[Setting] = &[
         "How long a request may wait for a leader or for its outcome, 100ms to 60s",
     ),
     setting(
+        "shed_mixed_after",
+        "DURATION",
+        "250ms",
+        "A connection that reads and writes at a full core is refused until it has caught up, \
+         once its requests wait this long and the wait does not get shorter. One that only writes \
+         or only reads is held back instead, as bulk loads expect; with 0s all are",
+    ),
+    setting(
         "shed_after",
         "DURATION",
         "0s",
-        "A connection that has sent more than could be taken for this long, such as 250ms, \
-         is refused until it has caught up, or for as long again. For clients that do not slow \
-         down; 0s holds them back instead, as bulk loads expect",
+        "Any connection that has sent more than could be taken for this long, such as 250ms, \
+         is refused until it has caught up, or for as long again: also a bulk load, and also \
+         where the core is not full. With 0s none is for this reason",
     ),
     setting(
         "leader_delay_max",

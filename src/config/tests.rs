@@ -37,6 +37,13 @@ fn flags(flags: &[&str]) -> Result<NodeConfig, String> {
     load(flags, &[], "")
 }
 
+#[test]
+fn traffic_is_shed_by_default_and_loads_are_not() {
+    let config = flags(&[]).expect("the defaults");
+    assert_eq!(config.shed_mixed_after, Duration::from_millis(250));
+    assert_eq!(config.shed_after, Duration::ZERO);
+}
+
 /// Asserts that the flags are refused with an error that has all of `parts` in it.
 fn refused(given: &[&str], parts: &[&str]) {
     let error = flags(given).expect_err(&format!("{given:?} must be refused"));

@@ -33,9 +33,10 @@ use super::corks::CORKED_BYTES_MAX;
 use super::handshakes::Party;
 use super::held_input::{HeldInput, Source};
 use super::linger::linger;
-use super::shares::{MANY_REQUESTS, SHARE_BYTES, SMALL_BYTES, Standing};
+use super::shares::{FILLING_BYTES_MIN, MANY_REQUESTS, SHARE_BYTES, SMALL_BYTES, Shares, Standing};
 use super::shedding::Shedding;
 use super::signal::Signal;
+use super::sojourn::Sojourn;
 use super::state::{Congestion, Lent};
 use super::table::ConnectionId;
 use crate::commands::scripts::rounds::Rounds;
@@ -55,8 +56,8 @@ const BATCH_BYTES_MAX: usize = 4 << 20;
 /// Bytes written to one connection before the others get their turn. A large value leaves in
 /// pieces.
 const SEND_BYTES_MAX: usize = 256 << 10;
-/// Room on the socket of a connection that is shed. With less than one receive takes it would seem
-/// to have caught up after each, while its queue stands in the client.
+/// Room on the socket of a connection that is shed, or may have to be. With less its queue stands
+/// in the client, where it has no age, and it seems to have caught up after each receive.
 const SHED_SOCKET_BYTES: libc::c_int = 2 << 20;
 /// How long a client may leave its replies lying without taking any.
 const SEND_DEADLINE: Duration = Duration::from_secs(60);
@@ -100,11 +101,13 @@ pub struct Client {
     standing: Standing,
     /// What has waited on the socket since it was last queued.
     backlog: Backlog,
+    /// How long its requests wait, where `shed_mixed_after` is set.
+    sojourn: Sojourn,
     shedding: Shedding,
     /// Whether it has stopped at its own limit of requests in flight, with more on its socket. Only
-    /// where connections are shed.
+    /// where `shed_after` is set.
     was_at_limit: bool,
-    /// Its right to a larger socket, once it was shed.
+    /// Its right to a larger socket, once it has one.
     widened: Option<Rc<()>>,
     /// Requests that are not on the socket any more, if there are any.
     held: Option<Box<HeldInput>>,
@@ -175,6 +178,7 @@ impl Client {
             is_paused: false,
             standing: Standing::default(),
             backlog: Backlog::default(),
+            sojourn: Sojourn::default(),
             shedding: Shedding::Even,
             was_at_limit: false,
             widened: None,
@@ -512,17 +516,10 @@ impl Client {
             return Next::Close;
         }
         let facts = lent.context.facts;
-        let has_queued = self.standing == Standing::Called || self.was_at_limit;
         // The other half of its time is for carrying it out.
         let is_late = self.backlog.age(now) > facts.request_deadline.0 / 2;
-        let is_shed = self.shedding.refuses(now, facts.shed_after, has_queued);
-        if is_shed
-            && self.widened.is_none()
-            && let Some(right) = lent.shares.widen()
-        {
-            self.widened = Some(right);
-            self.stream.widen(SHED_SOCKET_BYTES);
-        }
+        let is_shed = self.shedding != Shedding::Even && self.is_shed(lent);
+        let received_before = *lent.received_bytes;
         let next = match is_shed || is_late {
             true => self.receive_and_refuse(lent),
             false => self.receive(false, lent),
@@ -550,11 +547,58 @@ impl Client {
             _ if asked > 0 || next == Next::Readable => Standing::Even,
             _ => self.standing,
         };
-        self.note_wait(next, now);
+        // Each receive empties a small socket, while the queue stands in the client.
+        let only_seems_even = is_shed
+            && next == Next::Readable
+            && self.widened.is_none()
+            && *lent.received_bytes - received_before >= FILLING_BYTES_MIN as u64;
+        if !only_seems_even {
+            self.note_wait(next, now);
+        }
+        if self.shedding != Shedding::Even && facts.shed_mixed_after.0 > 0 {
+            self.note_sojourn(next, before, lent);
+        }
         if facts.shed_after.0 > 0 {
             self.note_limit(next, now);
         }
         next
+    }
+
+    /// Whether what a connection that is behind receives next is refused.
+    fn is_shed(&mut self, lent: &Lent<'_>) -> bool {
+        let (now, facts) = (lent.context.now.monotonic, lent.context.facts);
+        let is_called = self.standing == Standing::Called;
+        if is_called && let Some(span) = self.sojourn.overrun_for(now, facts.shed_mixed_after) {
+            self.shedding.refuse_for(now, span);
+        }
+        let is_shed = self.shedding.refuses(now, facts.shed_after, is_called || self.was_at_limit);
+        if is_shed {
+            self.sojourn = Sojourn::default();
+            self.widen(lent.shares);
+        }
+        is_shed
+    }
+
+    /// Makes the socket larger, unless it is or too many are.
+    fn widen(&mut self, shares: &Shares) {
+        if self.widened.is_none()
+            && let Some(right) = shares.widen()
+        {
+            self.widened = Some(right);
+            self.stream.widen(SHED_SOCKET_BYTES);
+        }
+    }
+
+    /// Notes what a connection that is behind has added to the batch, which had `length` requests,
+    /// and that it waits for `next`.
+    fn note_sojourn(&mut self, next: Next, length: usize, lent: &Lent<'_>) {
+        let (now, requests) = (lent.context.now.monotonic, lent.context.requests.requests());
+        self.sojourn.note_requests(requests.get(length..).unwrap_or_default());
+        if next == Next::Share
+            && self.sojourn.note_queued(now, lent.shares.has_queue(), || self.stream.unread_bytes())
+        {
+            self.widen(lent.shares);
+        }
     }
 
     /// Notes whether the connection falls behind by its own limit: a few that many callers share
@@ -565,14 +609,14 @@ impl Client {
             // With commands of several steps it may never come to wait for input.
             let is_paused_behind = next == Next::Resumed && self.shedding != Shedding::Even;
             if is_paused_behind && self.stream.unread_bytes() == 0 {
-                self.shedding = Shedding::Even;
+                (self.sojourn, self.shedding) = Default::default();
             }
             return;
         }
         self.was_at_limit = self.stream.unread_bytes() > 0;
         match self.was_at_limit {
             true => self.shedding.fall_behind(now),
-            false => self.shedding = Shedding::Even,
+            false => (self.sojourn, self.shedding) = Default::default(),
         }
     }
 
@@ -589,7 +633,7 @@ impl Client {
             Next::Resumed if !self.session.waits_for_client() => self.backlog = Backlog::default(),
             // It has caught up, or how long it waits may be up to the client.
             Next::Readable | Next::Resumed | Next::ResumedOrReadable | Next::ResumedWithin(_) => {
-                (self.backlog, self.shedding) = Default::default();
+                (self.backlog, self.sojourn, self.shedding) = Default::default();
             }
             _ => {}
         }
@@ -676,7 +720,9 @@ impl Client {
         match self.input.receive_up_to(room_bytes, &source, lent.scratch, parser) {
             Ok(Received { transfer: Transfer::Bytes(count), filled }) => {
                 self.note_progress(count, lent.context.counters.commands > commands, lent);
-                self.backlog.shrink(self.stream.taken_bytes(count));
+                let taken_bytes = self.stream.taken_bytes(count);
+                self.backlog.shrink(taken_bytes);
+                self.sojourn.note_received(taken_bytes, lent.context.now.monotonic);
                 // Where more waits, the others on this core get their turn first.
                 let has_more = filled || self.is_blocked || self.held.is_some();
                 self.held.take_if(|held| held.is_empty());

@@ -40,6 +40,7 @@ mod seats;
 mod shares;
 mod shedding;
 mod signal;
+mod sojourn;
 mod state;
 mod table;
 mod turn;

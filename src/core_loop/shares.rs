@@ -37,8 +37,11 @@ pub const SMALL_BYTES: usize = 1 << 10;
 /// Who has asked so much at once is demanding: one command can name thousands of keys.
 pub const MANY_REQUESTS: usize = 256;
 
-/// Connections whose sockets are made larger for being shed. The kernel's memory for all sockets is
-/// limited, and links need some of it.
+/// A socket that was not made larger may be full with so many bytes: Linux lets a new one take about
+/// twice as many.
+pub const FILLING_BYTES_MIN: usize = 32 << 10;
+/// Connections whose sockets are made larger, so that their queues show. The kernel's memory for
+/// all sockets is limited, and links need some of it.
 const WIDENED_MAX: usize = 128;
 
 /// How a connection stands with the queue.
@@ -90,7 +93,17 @@ impl Shares {
 
     /// The right to a larger socket for as long as it is kept, unless too many have it.
     pub fn widen(&self) -> Option<Rc<()>> {
-        (Rc::strong_count(&self.widened) <= WIDENED_MAX).then(|| self.widened.clone())
+        (self.widened_sockets() < WIDENED_MAX).then(|| self.widened.clone())
+    }
+
+    /// How many have that right.
+    pub fn widened_sockets(&self) -> usize {
+        Rc::strong_count(&self.widened) - 1
+    }
+
+    /// Whether anybody waits for a share.
+    pub fn has_queue(&self) -> bool {
+        !self.queue.is_empty()
     }
 
     /// Lets a connection wait for its share, behind the others.

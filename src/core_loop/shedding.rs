@@ -1,12 +1,13 @@
-//! When a connection that cannot catch up is refused until it has (the setting `shed_after`).
+//! When a connection that cannot catch up is refused until it has.
 //!
 //! What a client sends beyond what a core can do waits on its socket, and then in the client, where
 //! no server sees how old it is. A client that does not slow down would have every answer come
-//! later than the one before, in the end all after their callers have given up. So a queue that
-//! has not been empty for some time is taken for one that stands, as CoDel does (RFC 8289), and is
-//! emptied by refusals (ADR 48).
+//! later than the one before, in the end all after their callers have given up. So its queue is
+//! emptied by refusals, for one of two reasons:
 //!
-//! A bulk load looks the same and wants to be held back, so nothing is shed unless that is set.
+//! - By default, because it is [traffic that overruns its core](super::sojourn).
+//! - With `shed_after`, because its socket has not been empty for so long (ADR 48). That meets
+//!   every client, also a bulk load that wants to be held back.
 //!
 //! Invariant: a connection is refused for no longer at a time than it was served before.
 
@@ -20,7 +21,7 @@ pub enum Shedding {
     Even,
     /// It first had to then.
     Behind(Nanos),
-    /// Its requests are refused since then.
+    /// Its requests are refused until it has caught up, or until then.
     Refusing(Nanos),
 }
 
@@ -32,6 +33,13 @@ impl Shedding {
         }
     }
 
+    /// Refuses for so long at most, unless that has begun already.
+    pub fn refuse_for(&mut self, now: Nanos, span: Nanos) {
+        if !matches!(self, Shedding::Refusing(_)) {
+            *self = Shedding::Refusing(Nanos(now.0 + span.0));
+        }
+    }
+
     /// Whether what is received next is refused. That begins only with a connection that
     /// `has_queued` or stopped just now, so never with one that keeps up. `after` is zero for
     /// never.
@@ -40,9 +48,9 @@ impl Shedding {
         let is_long_ago = |since: Nanos| after.0 > 0 && now.0.saturating_sub(since.0) >= after.0;
         match *self {
             Shedding::Behind(since) if has_queued && is_long_ago(since) => {
-                *self = Shedding::Refusing(now);
+                self.refuse_for(now, after);
             }
-            Shedding::Refusing(since) if is_long_ago(since) => *self = Shedding::Even,
+            Shedding::Refusing(until) if now >= until => *self = Shedding::Even,
             _ => {}
         }
         matches!(self, Shedding::Refusing(_))
@@ -62,6 +70,15 @@ mod tests {
             refuses
         });
         assert!(refused.eq((0..1_000).filter(|time| time / 100 % 2 == 1)));
+    }
+
+    #[test]
+    fn refusals_end_by_themselves_also_where_shed_after_is_not_set() {
+        let mut shedding = Shedding::Behind(Nanos(0));
+        shedding.refuse_for(Nanos(10), Nanos(5));
+        shedding.refuse_for(Nanos(14), Nanos(5));
+        assert!(shedding.refuses(Nanos(14), Nanos(0), false));
+        assert!(!shedding.refuses(Nanos(15), Nanos(0), true));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Cores with real sockets: what clients see of connections, and what nodes see of each other.
 
 mod corks;
+mod crowds;
 mod handshakes;
 mod links;
 mod messages;
@@ -250,6 +251,7 @@ fn facts(cores: u16) -> ServerFacts {
         value_bytes_max: 2 << 20,
         request_deadline: Nanos(5_000_000_000),
         shed_after: Nanos(0),
+        shed_mixed_after: Nanos(0),
         durability: Durability::Memory,
         totals: NodeTotals::default(),
         recent_limits: Arc::default(),

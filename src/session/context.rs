@@ -131,6 +131,8 @@ pub struct ServerFacts {
     pub request_deadline: Nanos,
     /// For how long a connection may be behind at a full core before it is refused; zero for ever.
     pub shed_after: Nanos,
+    /// How long the requests of one that reads and writes may keep waiting there; zero for ever.
+    pub shed_mixed_after: Nanos,
     /// What an acknowledgement means.
     pub durability: Durability,
     /// Which entries are evicted first, as configured.
@@ -180,6 +182,7 @@ impl ServerFacts {
             value_bytes_max: config.value_bytes_max.min(proto::limits::VALUE_BYTES_MAX),
             request_deadline: Nanos(config.request_deadline.as_nanos() as u64),
             shed_after: Nanos(config.shed_after.as_nanos() as u64),
+            shed_mixed_after: Nanos(config.shed_mixed_after.as_nanos() as u64),
             durability: config.durability,
             totals: NodeTotals::default(),
             recent_limits: Arc::default(),

@@ -74,6 +74,7 @@ pub(crate) fn facts() -> ServerFacts {
         value_bytes_max: 1 << 20,
         request_deadline: Nanos(5_000_000_000),
         shed_after: Nanos(0),
+        shed_mixed_after: Nanos(0),
         durability: Durability::Memory,
         totals: NodeTotals::default(),
         recent_limits: Arc::default(),

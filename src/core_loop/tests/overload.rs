@@ -1,4 +1,5 @@
 //! Who asks too much: what waits for a later turn, and what is refused where `shed_after` is set.
+//! What is refused by default is in [`crowds`](super::crowds).
 
 use std::io::Write;
 use std::mem::MaybeUninit;
@@ -144,6 +145,30 @@ fn one_connection_that_stays_behind_with_scripts_is_refused() {
         let (id, mut far) = open_by_hand(&shared);
         let scripts = [20, 100].map(|count| b"EVAL return 1 k\r\n".repeat(count));
         assert_eq!(shed(&shared, (id, &mut far), scripts, 120), (Next::Readable, 0));
+    });
+}
+
+#[test]
+fn who_has_no_right_to_a_larger_socket_is_refused_until_he_no_longer_fills_his_small_one() {
+    on_an_executor(|| async {
+        let shared = Plan::single().assemble().shared;
+        let _rights: Vec<_> = std::iter::from_fn(|| shared.state.borrow().shares.widen()).collect();
+        let (id, mut far) = open_by_hand(&shared);
+        let writes = [1_100, 1_500].map(|count| set("k", "v").repeat(count));
+        assert_eq!(shed(&shared, (id, &mut far), writes, 2_600), (Next::Readable, 0));
+        let counts = || {
+            let state = shared.state.borrow();
+            (state.session_counters.commands, state.counters.late_commands)
+        };
+        for more_refused in [1, 0] {
+            let (commands, refused) = counts();
+            far.write_all(&get("k")).expect("written");
+            wait_until("it is received", || {
+                shared.read_client(id);
+                counts().0 > commands
+            });
+            assert_eq!(counts().1, refused + more_refused);
+        }
     });
 }
 

@@ -247,6 +247,7 @@ impl Harness {
                 value_bytes_max: VALUE_BYTES_MAX,
                 request_deadline: Nanos(5_000_000_000),
                 shed_after: Nanos(0),
+                shed_mixed_after: Nanos(0),
                 durability: Durability::Memory,
                 totals: NodeTotals {
                     hits: 3,

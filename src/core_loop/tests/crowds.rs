@@ -1,0 +1,197 @@
+//! What a full core does by default with a crowd that stays behind: traffic is shed, and jobs and
+//! pipelines that wait for their replies are held back.
+//!
+//! The connections are read by hand, in the order in which their tasks would run, and by a clock
+//! that takes a step for each turn.
+
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::net::TcpStream;
+use std::rc::Rc;
+use std::task::{Context, Waker};
+
+use shards::ids::Nanos;
+
+use super::{Plan, get, open_by_hand, set, wait_until};
+use crate::core_loop::Shared;
+use crate::core_loop::client::{Flushed, Next};
+use crate::core_loop::table::ConnectionId;
+use crate::core_loop::turn::FollowUps;
+use crate::net::runtime::on_an_executor;
+
+const STEP: Nanos = Nanos(1_000_000);
+/// `shed_mixed_after`. A pipeline that waits for its replies is taken within two steps.
+const TARGET: Nanos = Nanos(4 * STEP.0);
+/// Several times as many steps as it takes until traffic is refused.
+const STEPS: usize = 60;
+const CONNECTIONS: usize = 16;
+/// Pairs of requests that a connection sends in a step: about twice as many as it is answered.
+const PAIRS: usize = 500;
+
+struct Caller {
+    id: ConnectionId,
+    far: TcpStream,
+    next: Next,
+    unsent: Vec<u8>,
+    asked: usize,
+    replies: Vec<u8>,
+    answered: usize,
+}
+
+impl Caller {
+    /// Sends and receives what it can without waiting. Every reply is one line.
+    fn exchange(&mut self) {
+        match self.far.write(&self.unsent) {
+            Ok(count) => drop(self.unsent.drain(..count)),
+            Err(error) => assert_eq!(error.kind(), ErrorKind::WouldBlock),
+        }
+        let before = self.replies.len();
+        let end = self.far.read_to_end(&mut self.replies).expect_err("it stays open");
+        assert_eq!(end.kind(), ErrorKind::WouldBlock);
+        self.answered += self.replies[before..].iter().filter(|&&byte| byte == b'\n').count();
+    }
+
+    /// Reads once, if its task would. Returns whether that would go on at once.
+    fn read(&mut self, shared: &Shared) -> bool {
+        let mut context = Context::from_waker(Waker::noop());
+        let is_paused = !matches!(self.next, Next::Again | Next::Readable);
+        if !is_paused || shared.poll_client_resumed(self.id, &mut context).is_ready() {
+            (self.next, _) = shared.state.borrow_mut().read_client(self.id);
+        }
+        self.next == Next::Again
+    }
+}
+
+struct Crowd {
+    shared: Rc<Shared>,
+    callers: Vec<Caller>,
+    pair: Vec<u8>,
+    now: Nanos,
+}
+
+impl Crowd {
+    fn new(pair: [Vec<u8>; 2], shed_mixed_after: Nanos) -> Self {
+        let shared = Plan::single().assemble().shared;
+        shared.state.borrow_mut().facts.shed_mixed_after = shed_mixed_after;
+        let open = |_| {
+            let (id, far) = open_by_hand(&shared);
+            far.set_nonblocking(true).expect("a socket");
+            far.set_nodelay(true).expect("a socket");
+            let (unsent, replies) = Default::default();
+            Caller { id, far, next: Next::Readable, unsent, asked: 0, replies, answered: 0 }
+        };
+        let callers = (0..CONNECTIONS).map(open).collect();
+        let now = shared.state.borrow().now.monotonic;
+        let mut crowd = Crowd { shared, callers, pair: pair.concat(), now };
+        crowd.step(|_| 1);
+        crowd.drain();
+        crowd
+    }
+
+    /// A turn, before which each sends so many pairs for the requests that it has in flight.
+    fn step(&mut self, pairs: impl Fn(usize) -> usize) {
+        for caller in &mut self.callers {
+            let pairs = pairs(caller.asked - caller.answered);
+            caller.unsent.extend(self.pair.repeat(pairs));
+            caller.asked += 2 * pairs;
+            caller.exchange();
+        }
+        self.now.0 += STEP.0;
+        // The clock is not read again while the core is busy.
+        self.shared.state.borrow_mut().begin_input();
+        self.shared.state.borrow_mut().now.monotonic = self.now;
+        let mut goes_on = true;
+        while goes_on {
+            goes_on = false;
+            self.callers.iter_mut().for_each(|caller| goes_on |= caller.read(&self.shared));
+        }
+        let mut follow_ups = FollowUps::default();
+        self.shared.state.borrow_mut().turn(&mut follow_ups);
+        // What a socket had no room for is sent on by a task.
+        for (id, _) in follow_ups.blocked_clients {
+            wait_until("the replies have left", || {
+                self.callers.iter_mut().for_each(Caller::exchange);
+                self.shared.state.borrow_mut().flush_client_rest(id, true) == Flushed::Done
+            });
+        }
+        self.callers.iter_mut().for_each(Caller::exchange);
+    }
+
+    fn overrun(&mut self) {
+        (0..STEPS).for_each(|_| self.step(|_| PAIRS));
+    }
+
+    fn drain(&mut self) {
+        wait_until("all is answered", || {
+            self.step(|_| 0);
+            self.callers.iter().all(|caller| caller.answered == caller.asked)
+        });
+    }
+
+    fn refused(&self) -> u64 {
+        self.shared.state.borrow().counters.late_commands
+    }
+}
+
+fn read() -> Vec<u8> {
+    get("a-key-that-nobody-writes")
+}
+
+fn write() -> Vec<u8> {
+    set("key", "a value of some length")
+}
+
+#[test]
+fn traffic_that_overruns_a_core_is_refused_as_not_done_and_served_again_behind_it() {
+    on_an_executor(|| async {
+        let mut crowd = Crowd::new([read(), write()], TARGET);
+        crowd.overrun();
+        assert!(crowd.refused() > 0, "its queue grows for as long as it lasts");
+        crowd.drain();
+        let refused = crowd.refused();
+        let lines = crowd.callers.iter().flat_map(|one| one.replies.split(|&byte| byte == b'\n'));
+        assert_eq!(lines.filter(|line| line.starts_with(b"-TRYAGAIN")).count() as u64, refused);
+        crowd.step(|_| PAIRS);
+        crowd.drain();
+        assert_eq!(crowd.refused(), refused, "a burst is no overload");
+    });
+}
+
+#[test]
+fn the_socket_of_traffic_is_made_large_enough_to_show_its_queue_before_anything_is_refused() {
+    on_an_executor(|| async {
+        let mut crowd = Crowd::new([read(), write()], Nanos(1_000_000 * STEP.0));
+        crowd.overrun();
+        assert!(crowd.shared.state.borrow().shares.widened_sockets() > 0);
+        assert_eq!(crowd.refused(), 0);
+    });
+}
+
+#[test]
+fn loads_and_exports_are_held_back_and_so_is_traffic_where_shedding_is_off() {
+    for (pair, shed_mixed_after) in
+        [([write(), write()], TARGET), ([read(), read()], TARGET), ([read(), write()], Nanos(0))]
+    {
+        on_an_executor(move || async move {
+            let mut crowd = Crowd::new(pair, shed_mixed_after);
+            crowd.overrun();
+            let mut in_flight = crowd.callers.iter().map(|caller| caller.asked - caller.answered);
+            assert!(in_flight.any(|requests| requests > 20 * PAIRS), "nobody has fallen behind");
+            assert_eq!(crowd.refused(), 0);
+            assert_eq!(crowd.shared.state.borrow().shares.widened_sockets(), 0);
+        });
+    }
+}
+
+#[test]
+fn deep_pipelines_that_wait_for_their_replies_are_not_refused_also_behind_a_stall() {
+    on_an_executor(|| async {
+        let mut crowd = Crowd::new([read(), write()], TARGET);
+        for step in 0..STEPS {
+            if step % 10 == 9 {
+                crowd.now.0 += 10 * TARGET.0;
+            }
+            crowd.step(|in_flight| PAIRS.saturating_sub(in_flight / 2));
+        }
+        assert_eq!(crowd.refused(), 0);
+    });
+}
