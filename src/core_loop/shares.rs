@@ -37,8 +37,8 @@ pub const SMALL_BYTES: usize = 1 << 10;
 /// Who has asked so much at once is demanding: one command can name thousands of keys.
 pub const MANY_REQUESTS: usize = 256;
 
-/// A socket that was not made larger may be full with so many bytes: Linux lets a new one take about
-/// twice as many.
+/// A socket that was not made larger may be full with so many bytes: Linux lets a new one take
+/// about twice as many.
 pub const FILLING_BYTES_MIN: usize = 32 << 10;
 /// Connections whose sockets are made larger, so that their queues show. The kernel's memory for
 /// all sockets is limited, and links need some of it.

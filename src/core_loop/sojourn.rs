@@ -1,5 +1,5 @@
-//! Tells traffic that overruns a core from jobs and pipelines that want to be held back (the setting
-//! `shed_mixed_after`, ADR 81).
+//! Tells traffic that overruns a core from jobs and pipelines that want to be held back (the
+//! setting `shed_mixed_after`, ADR 81).
 //!
 //! All three keep something on their sockets for as long as they last. What sets an overload apart:
 //!
