@@ -38,12 +38,13 @@ mod status;
 use std::num::NonZeroU16;
 
 use proto::memcached::{
-    self, Command, Direction, Echo, End, Loudness, NO_CREATE, Request, ReturnKey, StoreMode,
+    self, Command, Direction, Echo, End, Glance, Loudness, NO_CREATE, Request, ReturnKey,
+    StoreMode, glance,
 };
 use shards::collections::{self, Kind};
 use shards::command::{Command as EngineCommand, ExpireCondition, Operation, SetCondition};
 use shards::ids::{Nanos, ShardId, Version};
-use shards::reply::{Class, Reply, Status, Token};
+use shards::reply::{Class, Reply, Status};
 use shards::request::ReadFrom;
 
 use crate::cluster_map::{ClusterMap, Ownership};
@@ -335,6 +336,42 @@ pub fn refuse(
     connection.replies.answer(context.buffers, |out| echo.error(out, status, text.as_bytes()));
 }
 
+/// Refuses the requests about keys that `input` starts with as not done, for want of time. Returns
+/// how many they are, and their bytes. What a refusal takes, answers lack: so they are not parsed,
+/// and have one place among the replies together.
+#[inline(never)]
+pub fn refuse_late(
+    input: &[u8],
+    settings: &mut BinarySettings,
+    connection: &mut Connection,
+    context: &mut SessionContext<'_>,
+) -> (u64, usize) {
+    if settings.needs_password || glance(input).is_none() {
+        return (0, 0);
+    }
+    let mark = settings.mark(context.now.monotonic);
+    let wire = wire_status(Status::Overloaded, Context::Other);
+    let (mut count, mut rest, mut first) = (0, input, None);
+    connection.replies.answer(context.buffers, |out| {
+        while let Some(Glance { echo, is_quiet_read, length }) = glance(rest) {
+            (count, rest) = (count + 1, &rest[length..]);
+            if is_quiet_read && !settings.has_said_hello {
+                continue;
+            }
+            if let Some(earlier) = first.clone() {
+                echo.repeat(out, earlier);
+                continue;
+            }
+            let start = out.len();
+            Echo { mark, ..echo }.error(out, wire, wire_text(Status::Overloaded, wire).as_bytes());
+            first = Some(start..out.len());
+        }
+    });
+    context.counters.refused += count;
+    context.counters.late += count;
+    (count, input.len() - rest.len())
+}
+
 /// Answers a request that needs the password, and ends the connection, as memcached does.
 pub fn send_away(echo: Echo, connection: &mut Connection, context: &mut SessionContext<'_>) {
     refuse(echo, AUTH_ERROR, AUTH_ERROR.text(), connection, context);
@@ -448,15 +485,6 @@ fn keyed(
     let (port, read_from) = (connection.port(), connection.replies.read_from());
     let route = route(command.key, vbucket, settings.features, port, read_from, context.cluster);
     match route {
-        // What a refusal takes, answers lack.
-        Route::Engine(_) if connection.is_refusing => {
-            context.counters.refused += 1;
-            context.counters.late += 1;
-            let refusal = Reply::bare(Token::default(), Status::Overloaded);
-            connection
-                .replies
-                .answer(context.buffers, |out| reply.render(&refusal, None, b"", out));
-        }
         Route::Engine(shard) => {
             let held = match reply.success {
                 Success::Value(ReturnKey::Yes) => command.key,

@@ -54,6 +54,14 @@ impl BinaryState {
                 break 0;
             }
             let rest = input.get(consumed..).unwrap_or_default();
+            if connection.is_refusing
+                && let (count @ 1.., length) =
+                    binary::refuse_late(rest, &mut self.settings, connection, context)
+            {
+                commands += count;
+                consumed += length;
+                continue;
+            }
             let value_bytes_max = match self.settings.needs_password {
                 true => UNKNOWN_ARGUMENT_BYTES_MAX,
                 false => context.facts.value_bytes_max,

@@ -4,6 +4,8 @@
 //! and the client knows that one by the opaque. The parser reads one packet in place from the
 //! start of a buffer and keeps nothing.
 
+use std::ops::Range;
+
 use super::frame::{
     Echo, FLEXIBLE_RESPONSE_MAGIC, FrameError, HEADER_BYTES, Header, Lengths, RESPONSE_MAGIC,
 };
@@ -210,5 +212,19 @@ impl Echo {
     /// [`Status::NOT_MY_VBUCKET`], the cluster map.
     pub fn error(self, out: &mut Vec<u8>, status: Status, text: &[u8]) {
         self.encode(Response { value: text, ..self.response(status) }, out);
+    }
+
+    /// The same as the response to another request with this mark, which stands in `out` at
+    /// `earlier`. To copy one takes less time than to put it together.
+    ///
+    /// # Panics
+    /// If no response stands there.
+    #[inline]
+    pub fn repeat(self, out: &mut Vec<u8>, earlier: Range<usize>) {
+        let start = out.len();
+        out.extend_from_within(earlier);
+        let header = &mut out[start..start + HEADER_BYTES];
+        header[1] = self.opcode;
+        header[12..16].copy_from_slice(&self.opaque.to_be_bytes());
     }
 }

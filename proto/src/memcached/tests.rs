@@ -196,6 +196,28 @@ fn pairs_of_quiet_sets_split_at_every_byte_do_not_run_into_each_other() {
 }
 
 #[test]
+fn a_glance_finds_a_request_to_end_where_the_parser_does() {
+    let mut seeded = Seeded::new("a_glance_finds_a_request_to_end_where_the_parser_does");
+    let mut glances = 0;
+    for _ in 0..20_000 {
+        let mut bytes = stream(&mut seeded, 2);
+        if seeded.one_in(2) {
+            seeded.mutate(&mut bytes);
+        }
+        let Some(Glance { echo, length, .. }) = glance(&bytes) else { continue };
+        glances += 1;
+        assert_eq!(glance(&bytes[..length - 1]), None);
+        let parsed = match parse_request(&bytes, &LIMITS) {
+            Ok(ParsedRequest::Request { request, length }) => (request.opaque, length),
+            Ok(ParsedRequest::Refused { echo, length, .. }) => (echo.opaque, length),
+            other => panic!("{other:?}"),
+        };
+        assert_eq!(parsed, (echo.opaque, length));
+    }
+    assert!(glances > 5_000, "{glances}");
+}
+
+#[test]
 fn mutated_streams_neither_panic_nor_reach_beyond_the_buffer() {
     let mut seeded = Seeded::new("mutated_streams_neither_panic_nor_reach_beyond_the_buffer");
     for _ in 0..20_000 {

@@ -5,8 +5,8 @@ mod long_values;
 mod server_times;
 
 use proto::memcached::{
-    Command, Direction, End, HEADER_BYTES, Loudness, NO_CREATE, Request, ReturnKey, Status as Wire,
-    StoreMode,
+    Command, Direction, End, HEADER_BYTES, Limits, Loudness, NO_CREATE, ParsedRequest, Request,
+    ReturnKey, Status as Wire, StoreMode, parse_request,
 };
 use shards::collections::Kind;
 use shards::command::{Command as EngineCommand, Expiry, Operation};
@@ -362,6 +362,48 @@ fn late_requests_are_refused_in_their_places_and_never_reach_the_engine() {
     assert_eq!(outcome, [(1, Wire::BUSY), (3, Wire::OK)]);
     harness.session.set_refusing(false);
     assert_eq!(harness.ask(Request::new(get(b"k"), 4)).status, Wire::NOT_FOUND);
+}
+
+#[test]
+fn a_run_of_late_requests_is_answered_as_if_the_engine_had_refused_each_wherever_it_is_cut() {
+    let hello = Request::new(Command::Hello { agent: b"test", features: &[] }, 0);
+    let mut input = Vec::new();
+    for opcode in (0..=u8::MAX).filter(|opcode| ![0x07, 0x17, 0x08, 0x18, 0x1f].contains(opcode)) {
+        // One of these is the shape of the opcode, if it is about a key.
+        let shapes = [0, 4, 8, 20].map(|extras| raw(opcode, 1, extras, 1 + u32::from(extras)));
+        let is_sound = |bytes: &Vec<u8>| {
+            let limits = Limits { key_bytes_max: 250, value_bytes_max: 1 };
+            matches!(parse_request(bytes, &limits), Ok(ParsedRequest::Request { .. }))
+        };
+        let mut bytes = shapes.into_iter().find(is_sound).unwrap_or_else(|| raw(opcode, 0, 0, 0));
+        bytes[12..16].copy_from_slice(&[opcode, 1, 2, !opcode]);
+        input.extend(bytes);
+    }
+    for greeting in [Vec::new(), encoded(&[hello])] {
+        let mut engine = Harness::new(PortKind::AnyCore);
+        engine.model.failure = Some(Status::Overloaded);
+        engine.send(&[&greeting[..], &input].concat());
+        let expected = engine.responses();
+        for cut in 0..1_000 {
+            let mut harness = Harness::new(PortKind::AnyCore);
+            harness.session.set_refusing(true);
+            harness.send(&[&greeting[..], &input[..cut]].concat());
+            harness.send(&input[cut..]);
+            assert_eq!(harness.responses(), expected, "cut at {cut}");
+            assert_eq!(
+                (harness.counters.late, harness.counters.commands),
+                (25, engine.counters.commands)
+            );
+        }
+    }
+}
+
+#[test]
+fn a_stranger_is_sent_away_and_not_asked_to_try_again() {
+    let mut harness = Harness::new(PortKind::AnyCore);
+    harness.facts.passwords = Passwords::parse("secret", false).expect("a password");
+    harness.session.set_refusing(true);
+    assert_eq!(harness.ask(Request::new(get(b"k"), 1)).status, Wire::AUTH_ERROR);
 }
 
 #[test]
