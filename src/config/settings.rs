@@ -255,9 +255,10 @@ pub const SETTINGS: &[Setting] = &[
         "shed_mixed_after",
         "DURATION",
         "250ms",
-        "A connection that reads and writes at a full core is refused until it has caught up, \
-         once its requests wait this long and the wait does not get shorter. One that only writes \
-         or only reads is held back instead, as bulk loads expect; with 0s all are",
+        "Where more than eight connections of a core are behind, one that reads and writes is \
+         refused until it has caught up, once its requests wait this long and their queue grows. \
+         One that only writes or only reads is held back instead, as bulk loads expect; with 0s \
+         all are",
     ),
     setting(
         "shed_after",
@@ -265,7 +266,7 @@ pub const SETTINGS: &[Setting] = &[
         "0s",
         "Any connection that has sent more than could be taken for this long, such as 250ms, \
          is refused until it has caught up, or for as long again: also a bulk load, and also \
-         where the core is not full. With 0s none is for this reason",
+         one that is alone. With 0s none is for this reason",
     ),
     setting(
         "leader_delay_max",

@@ -33,10 +33,12 @@ use super::corks::CORKED_BYTES_MAX;
 use super::handshakes::Party;
 use super::held_input::{HeldInput, Source};
 use super::linger::linger;
-use super::shares::{FILLING_BYTES_MIN, MANY_REQUESTS, SHARE_BYTES, SMALL_BYTES, Shares, Standing};
-use super::shedding::Shedding;
+use super::shares::{MANY_REQUESTS, SMALL_BYTES, Standing};
+use super::shedding::{
+    FILLING_BYTES_MIN, Laggards, SHED_FILLING_BYTES_MIN, SHED_SOCKET_BYTES, Shedding,
+};
 use super::signal::Signal;
-use super::sojourn::Sojourn;
+use super::sojourn::Unread;
 use super::state::{Congestion, Lent};
 use super::table::ConnectionId;
 use crate::commands::scripts::rounds::Rounds;
@@ -56,9 +58,9 @@ const BATCH_BYTES_MAX: usize = 4 << 20;
 /// Bytes written to one connection before the others get their turn. A large value leaves in
 /// pieces.
 const SEND_BYTES_MAX: usize = 256 << 10;
-/// Room on the socket of a connection that is shed, or may have to be. With less its queue stands
-/// in the client, where it has no age, and it seems to have caught up after each receive.
-const SHED_SOCKET_BYTES: libc::c_int = 2 << 20;
+/// Receives in a row of a connection that is shed. With one, it would catch up no faster than the
+/// others are served.
+const REFUSING_RECEIVES_MAX: usize = SHED_SOCKET_BYTES as usize / SCRATCH_BYTES;
 /// How long a client may leave its replies lying without taking any.
 const SEND_DEADLINE: Duration = Duration::from_secs(60);
 /// A request that has begun must end within so many seconds,
@@ -101,14 +103,12 @@ pub struct Client {
     standing: Standing,
     /// What has waited on the socket since it was last queued.
     backlog: Backlog,
-    /// How long its requests wait, where `shed_mixed_after` is set.
-    sojourn: Sojourn,
     shedding: Shedding,
-    /// Whether it has stopped at its own limit of requests in flight, with more on its socket. Only
-    /// where `shed_after` is set.
-    was_at_limit: bool,
     /// Its right to a larger socket, once it has one.
     widened: Option<Rc<()>>,
+    /// Whether the last read took as much as a socket without that right may hold. For a moment it
+    /// is empty then, also where a queue stands in the client.
+    was_socket_full: bool,
     /// Requests that are not on the socket any more, if there are any.
     held: Option<Box<HeldInput>>,
     /// Whether the reading task, while it is paused, takes more of them off the socket.
@@ -178,10 +178,9 @@ impl Client {
             is_paused: false,
             standing: Standing::default(),
             backlog: Backlog::default(),
-            sojourn: Sojourn::default(),
-            shedding: Shedding::Even,
-            was_at_limit: false,
+            shedding: Shedding::default(),
             widened: None,
+            was_socket_full: false,
             held: None,
             is_holding: false,
             resume: Signal::default(),
@@ -332,10 +331,8 @@ impl Client {
         if self.session.wants_times() {
             self.session.fill_in_times(*now.get_or_insert_with(|| clock::now().monotonic));
         }
-        self.session.forestall_resending(|| {
-            let held_bytes = self.held.as_ref().map_or(0, |held| held.len());
-            self.input.len() + held_bytes + self.stream.unread_bytes()
-        });
+        let unread = || self.input.len() + unread_bytes(&self.stream, &self.held);
+        self.session.forestall_resending(unread);
     }
 
     /// Whether there is something to send.
@@ -417,7 +414,11 @@ impl Client {
 
     /// Goes on where [`Client::flush`] found no room. Only the task that waited for room calls it.
     pub fn flush_rest(&mut self, buffers: &mut BufferPool, sent_bytes: &mut u64) -> Flushed {
-        self.send_on(None, buffers, sent_bytes)
+        let flushed = self.send_on(None, buffers, sent_bytes);
+        if self.shedding.is_behind() && self.is_client_slow() {
+            self.shedding.catch_up();
+        }
+        flushed
     }
 
     fn send_on(
@@ -510,6 +511,7 @@ impl Client {
         let calls_before = lent.context.pubsub.asked.len();
         let now = lent.context.now.monotonic;
         self.session.pass_time(now);
+        self.was_socket_full = false;
         if self.session.needs_client() && self.stream.has_left() {
             // That also ends a wait for room to send, which would keep the descriptor.
             self.break_off();
@@ -518,8 +520,10 @@ impl Client {
         let facts = lent.context.facts;
         // The other half of its time is for carrying it out.
         let is_late = self.backlog.age(now) > facts.request_deadline.0 / 2;
-        let is_shed = self.shedding != Shedding::Even && self.is_shed(lent);
-        let received_before = *lent.received_bytes;
+        let is_shed = self.shedding.is_behind() && self.shedding.refuses(now, lent.patience());
+        if is_shed {
+            self.widen(lent.laggards);
+        }
         let next = match is_shed || is_late {
             true => self.receive_and_refuse(lent),
             false => self.receive(false, lent),
@@ -547,95 +551,74 @@ impl Client {
             _ if asked > 0 || next == Next::Readable => Standing::Even,
             _ => self.standing,
         };
-        // Each receive empties a small socket, while the queue stands in the client.
-        let only_seems_even = is_shed
-            && next == Next::Readable
-            && self.widened.is_none()
-            && *lent.received_bytes - received_before >= FILLING_BYTES_MIN as u64;
-        if !only_seems_even {
-            self.note_wait(next, now);
-        }
-        if self.shedding != Shedding::Even && facts.shed_mixed_after.0 > 0 {
-            self.note_sojourn(next, before, lent);
-        }
-        if facts.shed_after.0 > 0 {
-            self.note_limit(next, now);
-        }
+        let requests = lent.context.requests.requests();
+        self.shedding.note_requests(requests.get(before..).unwrap_or_default());
+        self.note_wait(next, lent);
         next
     }
 
-    /// Whether what a connection that is behind receives next is refused.
-    fn is_shed(&mut self, lent: &Lent<'_>) -> bool {
-        let (now, facts) = (lent.context.now.monotonic, lent.context.facts);
-        let is_called = self.standing == Standing::Called;
-        if is_called && let Some(span) = self.sojourn.overrun_for(now, facts.shed_mixed_after) {
-            self.shedding.refuse_for(now, span);
-        }
-        let is_shed = self.shedding.refuses(now, facts.shed_after, is_called || self.was_at_limit);
-        if is_shed {
-            self.sojourn = Sojourn::default();
-            self.widen(lent.shares);
-        }
-        is_shed
-    }
-
     /// Makes the socket larger, unless it is or too many are.
-    fn widen(&mut self, shares: &Shares) {
+    fn widen(&mut self, laggards: &Laggards) {
         if self.widened.is_none()
-            && let Some(right) = shares.widen()
+            && let Some(right) = laggards.widen()
         {
             self.widened = Some(right);
             self.stream.widen(SHED_SOCKET_BYTES);
-        }
-    }
-
-    /// Notes what a connection that is behind has added to the batch, which had `length` requests,
-    /// and that it waits for `next`.
-    fn note_sojourn(&mut self, next: Next, length: usize, lent: &Lent<'_>) {
-        let (now, requests) = (lent.context.now.monotonic, lent.context.requests.requests());
-        self.sojourn.note_requests(requests.get(length..).unwrap_or_default());
-        if next == Next::Share
-            && self.sojourn.note_queued(now, lent.shares.has_queue(), || self.stream.unread_bytes())
-        {
-            self.widen(lent.shares);
-        }
-    }
-
-    /// Notes whether the connection falls behind by its own limit: a few that many callers share
-    /// never fill a core.
-    fn note_limit(&mut self, next: Next, now: Nanos) {
-        if !self.session.is_at_limit() || self.session.waits_for_client() {
-            self.was_at_limit &= matches!(next, Next::Again | Next::Share);
-            // With commands of several steps it may never come to wait for input.
-            let is_paused_behind = next == Next::Resumed && self.shedding != Shedding::Even;
-            if is_paused_behind && self.stream.unread_bytes() == 0 {
-                (self.sojourn, self.shedding) = Default::default();
-            }
-            return;
-        }
-        self.was_at_limit = self.stream.unread_bytes() > 0;
-        match self.was_at_limit {
-            true => self.shedding.fall_behind(now),
-            false => (self.sojourn, self.shedding) = Default::default(),
+            self.shedding.note_larger_socket();
         }
     }
 
     /// Notes what it means for the age of its input that the connection waits for `next`.
-    fn note_wait(&mut self, next: Next, now: Nanos) {
+    #[inline]
+    fn note_wait(&mut self, next: Next, lent: &Lent<'_>) {
         match next {
-            Next::Share => {
-                if self.backlog.is_over() {
-                    self.backlog.begin(self.stream.unread_bytes(), now);
-                }
-                self.shedding.fall_behind(now);
+            Next::Share if self.backlog.is_over() => {
+                self.backlog.begin(self.stream.unread_bytes(), lent.context.now.monotonic);
             }
-            // It stays behind while the engine answers what it has under way.
-            Next::Resumed if !self.session.waits_for_client() => self.backlog = Backlog::default(),
-            // It has caught up, or how long it waits may be up to the client.
-            Next::Readable | Next::Resumed | Next::ResumedOrReadable | Next::ResumedWithin(_) => {
-                (self.backlog, self.sojourn, self.shedding) = Default::default();
-            }
-            _ => {}
+            Next::Share | Next::Again | Next::Pause(_) => {}
+            _ => self.backlog = Backlog::default(),
+        }
+        match next {
+            Next::Readable | Next::ResumedWithin(_) => self.shedding.catch_up(),
+            _ if self.is_client_slow() => self.shedding.catch_up(),
+            Next::Share => self.hold_back(lent),
+            Next::Again if self.standing == Standing::Behind => self.hold_back(lent),
+            Next::Again => {}
+            Next::Resumed | Next::ResumedOrReadable => self.note_stop(lent),
+            Next::Pause(_) | Next::Linger | Next::Close => self.shedding.note_other_wait(),
+        }
+    }
+
+    /// Whether it is up to the client how long its requests wait, since it does not take replies.
+    /// Those also gather behind one that is missing, and where the core sends to others first.
+    fn is_client_slow(&self) -> bool {
+        self.session.waits_for_client() && !self.stream.has_room()
+    }
+
+    /// The connection waits until some of its requests are answered, or replies are sent.
+    fn note_stop(&mut self, lent: &Lent<'_>) {
+        let is_at_limit = self.session.is_at_limit() || self.session.waits_for_client();
+        // With commands of several steps it may never come to wait for input.
+        let may_be_behind = is_at_limit || self.shedding.is_behind();
+        if may_be_behind && !self.was_socket_full && unread_bytes(&self.stream, &self.held) == 0 {
+            self.shedding.catch_up();
+        } else if is_at_limit {
+            self.hold_back(lent);
+        } else {
+            self.shedding.note_other_wait();
+        }
+    }
+
+    fn hold_back(&mut self, lent: &Lent<'_>) {
+        let (now, core) = (lent.context.now.monotonic, (lent.patience(), lent.laggards));
+        let is_small = self.widened.is_none();
+        let unread = || {
+            let bytes = unread_bytes(&self.stream, &self.held);
+            let filling_bytes = if is_small { FILLING_BYTES_MIN } else { SHED_FILLING_BYTES_MIN };
+            Unread { bytes, may_be_full: bytes >= filling_bytes || self.was_socket_full }
+        };
+        if self.shedding.hold_back(now, core, unread) && is_small && unread().may_be_full {
+            self.widen(lent.laggards);
         }
     }
 
@@ -646,7 +629,13 @@ impl Client {
             (self.session.next_sequence(), lent.context.requests.requests().len());
         let late = lent.context.counters.late;
         self.session.set_refusing(true);
-        let next = self.receive(true, lent);
+        let mut next = self.receive(true, lent);
+        for _ in 1..REFUSING_RECEIVES_MAX {
+            if next != Next::Again || !self.shedding.is_refusing() {
+                break;
+            }
+            next = self.receive(true, lent);
+        }
         self.session.set_refusing(false);
         *lent.late_commands += lent.context.counters.late - late;
         self.refuse_from(first, length, lent);
@@ -701,13 +690,9 @@ impl Client {
         }
         // The rest of a request that has begun need not come in small pieces.
         let has_share = self.standing == Standing::Called || !self.input.is_empty();
-        let room_bytes = match self.shedding {
-            Shedding::Refusing(_) => SCRATCH_BYTES,
-            // A socket that holds less than is asked for would seem empty each time.
-            _ if self.was_at_limit => {
-                lent.shares.room_bytes(has_share, lent.context.requests).min(SHARE_BYTES)
-            }
-            _ => lent.shares.room_bytes(has_share, lent.context.requests),
+        let room_bytes = match self.shedding.is_refusing() {
+            true => SCRATCH_BYTES,
+            false => lent.shares.room_bytes(has_share, lent.context.requests),
         };
         let commands = lent.context.counters.commands;
         let parser = Parser {
@@ -722,9 +707,11 @@ impl Client {
                 self.note_progress(count, lent.context.counters.commands > commands, lent);
                 let taken_bytes = self.stream.taken_bytes(count);
                 self.backlog.shrink(taken_bytes);
-                self.sojourn.note_received(taken_bytes, lent.context.now.monotonic);
+                self.shedding.note_received(taken_bytes, lent.context.now.monotonic);
+                self.was_socket_full = count >= FILLING_BYTES_MIN && self.widened.is_none();
                 // Where more waits, the others on this core get their turn first.
-                let has_more = filled || self.is_blocked || self.held.is_some();
+                let has_more =
+                    filled || self.was_socket_full || self.is_blocked || self.held.is_some();
                 self.held.take_if(|held| held.is_empty());
                 let next = if has_more { Next::Again } else { Next::Readable };
                 self.obstacle(lent).unwrap_or(next)
@@ -812,6 +799,11 @@ impl Client {
             self.progress_bytes += received;
         }
     }
+}
+
+/// What a connection has not received: on its socket, and `held` before that.
+fn unread_bytes(stream: &Stream, held: &Option<Box<HeldInput>>) -> usize {
+    held.as_ref().map_or(0, |held| held.len()) + stream.unread_bytes()
 }
 
 /// Hands input to a session, and remembers what it said about the rest.

@@ -13,8 +13,8 @@
 //!
 //! One task learns for all others for which of them something has come, and sleeps when there is
 //! nothing ([`rest`]). It does not look at sockets while the core could only gather it ([`gate`]).
-//! Who sends more than the core can do waits for a share of its turns ([`shares`]), and a
-//! crowd that connects with TLS waits in line ([`handshakes`]).
+//! Who sends more than the core can do waits for a share of its turns ([`shares`]) or is refused
+//! ([`shedding`]), and a crowd that connects with TLS waits in line ([`handshakes`]).
 //!
 //! It also raises the turn at the engine's next deadline. What a deadline of seconds needs is
 //! looked at once a second.
@@ -101,6 +101,7 @@ use log::{LogPort, write_log};
 use refusal::{REFUSALS_MAX, turn_away};
 use rest::Rest;
 use shares::Shares;
+use shedding::Laggards;
 use state::State;
 use table::{ConnectionId, Table};
 use turn::FollowUps;
@@ -274,6 +275,7 @@ fn assemble(start: CoreStart) -> io::Result<Assembled> {
         outputs: Outputs::default(),
         batch: turn::new_batch(),
         shares: Shares::default(),
+        laggards: Laggards::default(),
         turn_size: TurnSize::default(),
         clients: Table::default(),
         dirty: Vec::new(),

@@ -15,7 +15,6 @@
 //! for as long as others wait.
 
 use std::collections::VecDeque;
-use std::rc::Rc;
 
 use shards::request::RequestBatch;
 
@@ -36,13 +35,6 @@ pub const SHARE_BYTES: usize = 16 << 10;
 pub const SMALL_BYTES: usize = 1 << 10;
 /// Who has asked so much at once is demanding: one command can name thousands of keys.
 pub const MANY_REQUESTS: usize = 256;
-
-/// A socket that was not made larger may be full with so many bytes: Linux lets a new one take
-/// about twice as many.
-pub const FILLING_BYTES_MIN: usize = 32 << 10;
-/// Connections whose sockets are made larger, so that their queues show. The kernel's memory for
-/// all sockets is limited, and links need some of it.
-const WIDENED_MAX: usize = 128;
 
 /// How a connection stands with the queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -68,8 +60,6 @@ pub struct Shares {
     under_way: usize,
     /// Bytes of them, where each that was answered counted for as much as the others.
     under_way_bytes: usize,
-    /// Each connection whose socket was made larger has a share in it.
-    widened: Rc<()>,
 }
 
 impl Shares {
@@ -89,21 +79,6 @@ impl Shares {
             return SCRATCH_BYTES;
         }
         if has_share { SHARE_BYTES } else { SMALL_BYTES }
-    }
-
-    /// The right to a larger socket for as long as it is kept, unless too many have it.
-    pub fn widen(&self) -> Option<Rc<()>> {
-        (self.widened_sockets() < WIDENED_MAX).then(|| self.widened.clone())
-    }
-
-    /// How many have that right.
-    pub fn widened_sockets(&self) -> usize {
-        Rc::strong_count(&self.widened) - 1
-    }
-
-    /// Whether anybody waits for a share.
-    pub fn has_queue(&self) -> bool {
-        !self.queue.is_empty()
     }
 
     /// Lets a connection wait for its share, behind the others.
@@ -160,15 +135,6 @@ mod tests {
             batch.push(ShardId(0), Token::default(), false, &Command { key: b"k", operation });
         }
         batch
-    }
-
-    #[test]
-    fn so_many_sockets_are_made_larger_and_no_more_until_one_is_closed() {
-        let shares = Shares::default();
-        let mut rights: Vec<_> = (0..2 * WIDENED_MAX).filter_map(|_| shares.widen()).collect();
-        assert_eq!(rights.len(), WIDENED_MAX);
-        rights.pop();
-        assert!(shares.widen().is_some());
     }
 
     #[test]

@@ -9,51 +9,167 @@
 //! - With `shed_after`, because its socket has not been empty for so long (ADR 48). That meets
 //!   every client, also a bulk load that wants to be held back.
 //!
+//! Neither asks which of the core's limits holds the connection back: that depends on its values,
+//! keys and commands, and its client waits all the same (ADR 82).
+//!
 //! Invariant: a connection is refused for no longer at a time than it was served before.
 
+use std::rc::Rc;
+
 use shards::ids::Nanos;
+use shards::request::Request;
+
+use super::sojourn::{Sojourn, Unread};
+
+/// Room on the socket of a connection that is shed, or may have to be. With less its queue stands
+/// in the client, where it has no age, and it seems to have caught up after each receive.
+pub const SHED_SOCKET_BYTES: libc::c_int = 2 << 20;
+/// A socket that was not made larger may be full with so many bytes: Linux lets a new one take
+/// about twice as many.
+pub const FILLING_BYTES_MIN: usize = 32 << 10;
+/// The same for one that was. The kernel counts what it needs beside the bytes against its room.
+pub const SHED_FILLING_BYTES_MIN: usize = SHED_SOCKET_BYTES as usize / 2;
+/// Connections that get a larger one. The kernel's memory for all sockets is limited, and links
+/// need some of it.
+const WIDENED_MAX: usize = 128;
+/// Up to so many connections that are held back at once are taken for the workers of a job.
+pub const WORKERS_MAX: usize = 8;
+
+/// The settings `shed_after` and `shed_mixed_after`. Zero is never.
+#[derive(Clone, Copy, Debug)]
+pub struct Patience {
+    pub with_all: Nanos,
+    pub with_traffic: Nanos,
+}
+
+/// The connections of a core that do not keep up. Each counts for as long as it keeps a share in
+/// one of these, so that none can be forgotten when it closes.
+#[derive(Debug, Default)]
+pub struct Laggards {
+    held: Rc<()>,
+    widened: Rc<()>,
+}
+
+impl Laggards {
+    /// The right to a larger socket for as long as it is kept, unless too many have it.
+    pub fn widen(&self) -> Option<Rc<()>> {
+        (self.widened_sockets() < WIDENED_MAX).then(|| self.widened.clone())
+    }
+
+    /// How many have that right.
+    pub fn widened_sockets(&self) -> usize {
+        Rc::strong_count(&self.widened) - 1
+    }
+
+    fn are_a_crowd(&self) -> bool {
+        Rc::strong_count(&self.held) - 1 > WORKERS_MAX
+    }
+}
 
 /// How a connection has kept up with its client.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Shedding {
-    /// It has not had to queue, or to stop at its own limit, since its socket was last empty.
-    #[default]
-    Even,
-    /// It first had to then.
-    Behind(Nanos),
+#[derive(Debug, Default)]
+pub struct Shedding {
+    /// None if it has not been held back since its socket was last empty.
+    lag: Option<Box<Lag>>,
+}
+
+#[derive(Debug, Default)]
+struct Lag {
+    /// When it was first held back.
+    since: Nanos,
     /// Its requests are refused until it has caught up, or until then.
-    Refusing(Nanos),
+    refused_until: Option<Nanos>,
+    /// Its place among the [`Laggards`], unless it has since waited for something else.
+    held: Option<Rc<()>>,
+    sojourn: Sojourn,
+}
+
+impl Lag {
+    /// Never for a `span` of zero.
+    fn has_lasted(&self, now: Nanos, span: Nanos) -> bool {
+        (1..=now.0.saturating_sub(self.since.0)).contains(&span.0)
+    }
 }
 
 impl Shedding {
-    /// The connection has to queue, or to stop.
-    pub fn fall_behind(&mut self, now: Nanos) {
-        if *self == Shedding::Even {
-            *self = Shedding::Behind(now);
-        }
-    }
-
-    /// Refuses for so long at most, unless that has begun already.
-    pub fn refuse_for(&mut self, now: Nanos, span: Nanos) {
-        if !matches!(self, Shedding::Refusing(_)) {
-            *self = Shedding::Refusing(Nanos(now.0 + span.0));
-        }
-    }
-
-    /// Whether what is received next is refused. That begins only with a connection that
-    /// `has_queued` or stopped just now, so never with one that keeps up. `after` is zero for
-    /// never.
+    /// Whether it has been held back since its socket was last empty.
     #[inline]
-    pub fn refuses(&mut self, now: Nanos, after: Nanos, has_queued: bool) -> bool {
-        let is_long_ago = |since: Nanos| after.0 > 0 && now.0.saturating_sub(since.0) >= after.0;
-        match *self {
-            Shedding::Behind(since) if has_queued && is_long_ago(since) => {
-                self.refuse_for(now, after);
+    pub fn is_behind(&self) -> bool {
+        self.lag.is_some()
+    }
+
+    /// Whether the last call of [`refuses`](Self::refuses) has said so, and it has not caught up.
+    #[inline]
+    pub fn is_refusing(&self) -> bool {
+        self.lag.as_ref().is_some_and(|lag| lag.refused_until.is_some())
+    }
+
+    /// The connection is held back, and leaves `unread` on its socket. Returns whether that has to
+    /// be a large one, so that its queue shows.
+    pub fn hold_back(
+        &mut self,
+        now: Nanos,
+        (patience, laggards): (Patience, &Laggards),
+        unread: impl FnOnce() -> Unread,
+    ) -> bool {
+        let lag = self.lag.get_or_insert_with(|| Lag { since: now, ..Lag::default() }.into());
+        lag.held.get_or_insert_with(|| laggards.held.clone());
+        let is_traffic = patience.with_traffic.0 > 0
+            && lag.sojourn.note_held((now, patience.with_traffic), laggards.are_a_crowd(), unread);
+        // The other half of the time tells whether it is behind, or has only filled a small socket.
+        is_traffic || lag.has_lasted(now, Nanos(patience.with_all.0 / 2))
+    }
+
+    /// Its socket was made larger. What then comes out of the client is no queue that grows.
+    pub fn note_larger_socket(&mut self) {
+        if let Some(lag) = &mut self.lag {
+            lag.sojourn = Sojourn::default();
+        }
+    }
+
+    /// It has not caught up, but waits for something that is no limit of its core.
+    pub fn note_other_wait(&mut self) {
+        if let Some(lag) = &mut self.lag {
+            lag.held = None;
+        }
+    }
+
+    /// Its socket is empty, or how long its input waits is up to its client.
+    #[inline]
+    pub fn catch_up(&mut self) {
+        self.lag = None;
+    }
+
+    /// So many bytes have left the socket.
+    #[inline]
+    pub fn note_received(&mut self, bytes: usize, now: Nanos) {
+        if let Some(lag) = &mut self.lag {
+            lag.sojourn.note_received(bytes, now);
+        }
+    }
+
+    /// The connection has brought these.
+    #[inline]
+    pub fn note_requests(&mut self, requests: &[Request]) {
+        if let Some(lag) = &mut self.lag {
+            lag.sojourn.note_requests(requests);
+        }
+    }
+
+    /// Whether what is received next is refused. That begins only with a connection that has just
+    /// been held back, so never with one that keeps up.
+    pub fn refuses(&mut self, now: Nanos, patience: Patience) -> bool {
+        let Some(lag) = &mut self.lag else { return false };
+        match lag.refused_until {
+            Some(until) if now >= until => self.lag = None,
+            None if lag.held.is_some() => {
+                let overrun = lag.sojourn.overrun_for(now, patience.with_traffic);
+                let after = Some(patience.with_all).filter(|&after| lag.has_lasted(now, after));
+                lag.refused_until = overrun.or(after).map(|span| Nanos(now.0 + span.0));
             }
-            Shedding::Refusing(until) if now >= until => *self = Shedding::Even,
             _ => {}
         }
-        matches!(self, Shedding::Refusing(_))
+        self.is_refusing()
     }
 }
 
@@ -61,30 +177,54 @@ impl Shedding {
 mod tests {
     use super::*;
 
+    const WITH_ALL: Patience = Patience { with_all: Nanos(100), with_traffic: Nanos(0) };
+
+    fn held_at(now: u64, laggards: &Laggards) -> Shedding {
+        let mut shedding = Shedding::default();
+        shedding.hold_back(Nanos(now), (WITH_ALL, laggards), Unread::default);
+        shedding
+    }
+
     #[test]
     fn who_sends_as_fast_as_he_is_refused_is_served_for_half_of_the_time() {
-        let mut shedding = Shedding::default();
+        let (mut shedding, laggards) = (Shedding::default(), Laggards::default());
         let refused = (0..1_000).filter(|&time| {
-            let refuses = shedding.refuses(Nanos(time), Nanos(100), true);
-            shedding.fall_behind(Nanos(time));
+            let refuses = shedding.refuses(Nanos(time), WITH_ALL);
+            shedding.hold_back(Nanos(time), (WITH_ALL, &laggards), Unread::default);
             refuses
         });
         assert!(refused.eq((0..1_000).filter(|time| time / 100 % 2 == 1)));
     }
 
     #[test]
-    fn refusals_end_by_themselves_also_where_shed_after_is_not_set() {
-        let mut shedding = Shedding::Behind(Nanos(0));
-        shedding.refuse_for(Nanos(10), Nanos(5));
-        shedding.refuse_for(Nanos(14), Nanos(5));
-        assert!(shedding.refuses(Nanos(14), Nanos(0), false));
-        assert!(!shedding.refuses(Nanos(15), Nanos(0), true));
+    fn nothing_is_shed_where_that_is_not_set_or_the_last_wait_was_not_for_the_core() {
+        let mut shedding = held_at(0, &Laggards::default());
+        assert!(!shedding.refuses(Nanos(1_000), Patience { with_all: Nanos(0), ..WITH_ALL }));
+        shedding.note_other_wait();
+        assert!(!shedding.refuses(Nanos(1_000), WITH_ALL));
     }
 
     #[test]
-    fn nothing_is_shed_where_that_is_not_set_or_the_core_has_room_again() {
-        let mut shedding = Shedding::Behind(Nanos(0));
-        assert!(!shedding.refuses(Nanos(1_000), Nanos(0), true));
-        assert!(!shedding.refuses(Nanos(1_000), Nanos(100), false));
+    fn a_crowd_is_made_of_those_who_are_held_back_now() {
+        let laggards = Laggards::default();
+        let mut all: Vec<_> = (0..WORKERS_MAX).map(|_| held_at(0, &laggards)).collect();
+        all[0].hold_back(Nanos(1), (WITH_ALL, &laggards), Unread::default);
+        let ends: [fn(&mut Shedding); 2] = [Shedding::catch_up, Shedding::note_other_wait];
+        for end in ends {
+            assert!(!laggards.are_a_crowd());
+            all.push(held_at(0, &laggards));
+            assert!(laggards.are_a_crowd());
+            all.last_mut().map(end);
+        }
+        assert!(!laggards.are_a_crowd());
+    }
+
+    #[test]
+    fn so_many_sockets_are_made_larger_and_no_more_until_one_is_closed() {
+        let laggards = Laggards::default();
+        let mut rights: Vec<_> = (0..2 * WIDENED_MAX).filter_map(|_| laggards.widen()).collect();
+        assert_eq!(rights.len(), WIDENED_MAX);
+        rights.pop();
+        assert!(laggards.widen().is_some());
     }
 }

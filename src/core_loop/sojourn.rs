@@ -1,15 +1,17 @@
 //! Tells traffic that overruns a core from jobs and pipelines that want to be held back (the
-//! setting `shed_mixed_after`, ADR 81).
+//! setting `shed_mixed_after`, ADR 81 and 82).
 //!
 //! All three keep something on their sockets for as long as they last. What sets an overload apart:
 //!
 //! - It reads and writes on one connection, as the users of a cache do. A job loads or exports.
-//! - Its requests wait long. A pipeline that waits for its replies has a short queue.
-//! - They wait no less than those before them did. The queue behind a failover shrinks.
-//! - Other connections queue too. One alone holds up nobody but itself.
+//! - Its requests wait long, and no less than those before them did. The queue behind a failover
+//!   shrinks.
+//! - They become more, or so many that the socket may not hold all. A pipeline that waits for its
+//!   replies never has more than its depth.
+//! - Many other connections are held back too. A few hold up nobody but themselves.
 //!
 //! The wait is CoDel's *sojourn time* (RFC 8289), taken in laps: a lap begins when the connection
-//! has to queue, and ends when all is received that lay on its socket then. What waits in the
+//! is held back, and ends when all is received that lay on its socket then. What waits in the
 //! client is not seen, so the socket of such a connection has to be made larger.
 //!
 //! Invariant: no wait is taken for longer than it was.
@@ -18,21 +20,37 @@ use shards::ids::Nanos;
 use shards::request::Request;
 
 use super::backlog::Backlog;
-use super::shares::FILLING_BYTES_MIN;
 
 /// A wait of so many times the setting is too long even if the one before was longer.
 const TARGETS_MAX: u64 = 3;
+
+/// What waits on a socket.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Unread {
+    pub bytes: usize,
+    /// Whether that may be all there is room for, so that more waits in the client.
+    pub may_be_full: bool,
+}
 
 /// The waits of a connection since it last caught up. See the module's description.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Sojourn {
     lap: Lap,
-    /// How long the lap before took, if it was one of traffic.
+    /// The laps before, if they were long ones of traffic.
+    long_laps: Option<LongLaps>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct LongLaps {
+    first_bytes: usize,
     last_ns: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Lap {
+    /// What it began with,
+    unread: Unread,
+    /// and what is left of that.
     backlog: Backlog,
     /// How long those of its bytes waited that were received last.
     waited_ns: u64,
@@ -48,23 +66,26 @@ impl Lap {
 }
 
 impl Sojourn {
-    /// The connection has to queue, behind others or not. Returns whether its socket may be too
-    /// small to show how long its requests wait.
-    pub fn note_queued(
+    /// The connection is held back, with many others or not. A wait of `target` is long. Returns
+    /// whether a lap ends which has shown the connection to be traffic.
+    pub fn note_held(
         &mut self,
-        now: Nanos,
-        is_behind_others: bool,
-        unread_bytes: impl FnOnce() -> usize,
+        (now, target): (Nanos, Nanos),
+        has_company: bool,
+        unread: impl FnOnce() -> Unread,
     ) -> bool {
-        let mut wants_room = false;
+        let mut was_traffic = false;
         if self.lap.backlog.is_over() {
-            let (ended, bytes) = (std::mem::take(&mut self.lap), unread_bytes());
-            self.last_ns = if ended.is_traffic() { ended.waited_ns } else { 0 };
-            self.lap.backlog.begin(bytes, now);
-            wants_room = ended.is_traffic() && bytes >= FILLING_BYTES_MIN;
+            let ended = std::mem::take(&mut self.lap);
+            was_traffic = ended.is_traffic();
+            let first_bytes = self.long_laps.map_or(ended.unread.bytes, |laps| laps.first_bytes);
+            self.long_laps = (was_traffic && ended.waited_ns >= target.0)
+                .then_some(LongLaps { first_bytes, last_ns: ended.waited_ns });
+            self.lap.unread = unread();
+            self.lap.backlog.begin(self.lap.unread.bytes, now);
         }
-        self.lap.has_company |= is_behind_others;
-        wants_room
+        self.lap.has_company |= has_company;
+        was_traffic
     }
 
     /// So many bytes have left the socket.
@@ -84,14 +105,16 @@ impl Sojourn {
     }
 
     /// If the connection is part of an overload: for how long it has been served in the two laps
-    /// that show it. Each has to take `target` at least.
-    #[inline]
+    /// that show it.
     pub fn overrun_for(&self, now: Nanos, target: Nanos) -> Option<Nanos> {
-        let age_ns = self.lap.backlog.age(now);
-        let is_overrun = self.last_ns >= target.0
-            && age_ns >= self.last_ns.min(TARGETS_MAX * target.0)
+        let LongLaps { first_bytes, last_ns } = self.long_laps?;
+        let (Unread { bytes, may_be_full }, age_ns) = (self.lap.unread, self.lap.backlog.age(now));
+        // What a pipeline has on its socket changes by the part of it that is being answered.
+        let has_grown = bytes >= first_bytes + first_bytes / 2;
+        let is_overrun = age_ns >= last_ns.min(TARGETS_MAX * target.0)
+            && (has_grown || may_be_full)
             && self.lap.is_traffic();
-        is_overrun.then(|| Nanos(self.last_ns + age_ns))
+        is_overrun.then(|| Nanos(last_ns + age_ns))
     }
 }
 
@@ -103,36 +126,37 @@ mod tests {
     use shards::request::RequestBatch;
 
     use super::*;
-    use crate::core_loop::shares::SHARE_BYTES;
 
     const TARGET: Nanos = Nanos(100);
-    /// Whether requests read, and whether others queue.
+    /// With so many bytes the socket may be full.
+    const FULL: u64 = 500;
+    /// Whether requests read, and whether others are held back.
     type Kind = (&'static [bool], bool);
     const TRAFFIC: Kind = (&[true, false], true);
 
-    /// Runs laps of these kinds and lengths, with a share in each nanosecond. Returns in which of
-    /// them the connection is first found overrun and for how long, and whether it wanted room.
+    /// Runs laps of these kinds and lengths, with a byte in each nanosecond. Returns in which of
+    /// them the connection is first found overrun and for how long, and whether one was traffic.
     fn run(laps: &[(Kind, u64)]) -> (Option<(usize, u64)>, bool) {
         let mut batch = RequestBatch::default();
         let operation = Operation::GetStart { halvings: 0, peek: false };
         let command = Command { key: b"k", operation };
         batch.push(ShardId(0), Token::default(), false, &command);
-        let (mut sojourn, mut now, mut wants_room) = (Sojourn::default(), Nanos(0), false);
+        let (mut sojourn, mut now, mut was_traffic) = (Sojourn::default(), Nanos(0), false);
         for (number, &((reads, has_company), length)) in laps.iter().enumerate() {
             let mut requests = vec![batch.requests()[0]; reads.len()];
             requests.iter_mut().zip(reads).for_each(|(request, &reads)| request.is_read = reads);
+            let unread = Unread { bytes: length as usize, may_be_full: length >= FULL };
             for _ in 0..length {
-                wants_room |=
-                    sojourn.note_queued(now, has_company, || length as usize * SHARE_BYTES);
+                was_traffic |= sojourn.note_held((now, TARGET), has_company, || unread);
                 now.0 += 1;
                 if let Some(span) = sojourn.overrun_for(now, TARGET) {
-                    return (Some((number, span.0)), wants_room);
+                    return (Some((number, span.0)), was_traffic);
                 }
-                sojourn.note_received(SHARE_BYTES, now);
+                sojourn.note_received(1, now);
                 sojourn.note_requests(&requests);
             }
         }
-        (None, wants_room)
+        (None, was_traffic)
     }
 
     fn overrun(lengths: &[u64]) -> Option<(usize, u64)> {
@@ -140,9 +164,9 @@ mod tests {
     }
 
     #[test]
-    fn a_long_wait_that_does_not_get_shorter_is_an_overload() {
+    fn a_long_wait_is_an_overload_if_it_grows_however_slowly_or_the_socket_is_full() {
         assert_eq!(overrun(&[30, 60, 120, 240]), Some((3, 240)));
-        assert_eq!(overrun(&[100, 100]), Some((1, 200)));
+        assert_eq!(overrun(&[100, 110, 120, 130, 140, 150]), Some((5, 280)));
         assert_eq!(overrun(&[900, 800]), Some((1, 1_200)), "it is far too long in any case");
     }
 
@@ -151,10 +175,16 @@ mod tests {
         assert_eq!(overrun(&[99; 50]), None);
         assert_eq!(overrun(&[10, 10, 5_000, 10, 10, 5_000, 10]), None);
         assert_eq!(overrun(&[10, 400, 299, 220, 160, 120, 90]), None);
+        assert_eq!(overrun(&[100, 90, 150, 160]), None, "what was before a short one is over");
     }
 
     #[test]
-    fn loads_exports_and_who_queues_alone_are_never_overrun_and_keep_their_sockets() {
+    fn a_pipeline_of_one_depth_is_no_overload_however_long_it_waits() {
+        assert_eq!(overrun(&[[330, 400, 360, 450]; 10].concat()), None);
+    }
+
+    #[test]
+    fn loads_exports_and_who_waits_alone_are_never_overrun_and_keep_their_sockets() {
         for job in [(&[false][..], true), (&[true], true), (TRAFFIC.0, false)] {
             assert_eq!(run(&[(job, 100), (job, 200), (job, 400)]), (None, false));
             assert_eq!(run(&[(job, 100), (TRAFFIC, 200), (job, 400)]).0, None);
@@ -162,20 +192,20 @@ mod tests {
     }
 
     #[test]
-    fn traffic_wants_room_once_its_socket_may_be_full() {
-        assert!(!run(&[(TRAFFIC, 1); 9]).1);
-        assert!(run(&[(TRAFFIC, 1), (TRAFFIC, 2)]).1);
+    fn traffic_is_known_by_its_first_lap() {
+        assert!(!run(&[(TRAFFIC, 9)]).1);
+        assert!(run(&[(TRAFFIC, 1), (TRAFFIC, 1)]).1);
     }
 
     #[test]
     fn the_time_between_two_laps_is_no_wait() {
         let traffic = Lap { has_read: true, has_written: true, ..Lap::default() };
-        let mut sojourn = Sojourn::default();
-        sojourn.note_queued(Nanos(0), true, || 1);
+        let (mut sojourn, byte) = (Sojourn::default(), Unread { bytes: 1, may_be_full: false });
+        sojourn.note_held((Nanos(0), TARGET), true, || byte);
         sojourn.lap = Lap { backlog: sojourn.lap.backlog, has_company: true, ..traffic };
-        sojourn.note_received(1, Nanos(7));
+        sojourn.note_received(1, Nanos(107));
         sojourn.note_received(1, Nanos(500));
-        sojourn.note_queued(Nanos(1_000), true, || 1);
-        assert_eq!(sojourn.last_ns, 7);
+        sojourn.note_held((Nanos(1_000), TARGET), true, || byte);
+        assert_eq!(sojourn.long_laps.map(|laps| laps.last_ns), Some(107));
     }
 }

@@ -23,6 +23,7 @@ use super::log::LogPort;
 use super::messages::Gathered;
 use super::seats::Seats;
 use super::shares::Shares;
+use super::shedding::{Laggards, Patience};
 use super::table::{ConnectionId, Table};
 use super::turn::KEPT_BYTES_MAX;
 use super::turn_size::TurnSize;
@@ -77,6 +78,8 @@ pub struct State {
     pub batch: RequestBatch,
     /// Whose input comes next.
     pub shares: Shares,
+    /// Who does not keep up.
+    pub laggards: Laggards,
     /// Whether the batch is all that a turn should take.
     pub turn_size: TurnSize,
     /// Client connections.
@@ -159,8 +162,19 @@ pub struct Lent<'a> {
     pub congestion: Congestion,
     /// What it may bring.
     pub shares: &'a Shares,
+    /// Who else does not keep up.
+    pub laggards: &'a Laggards,
     /// What all connections hold of requests that there is no room for.
     pub held_bytes: &'a Rc<Cell<usize>>,
+}
+
+impl Lent<'_> {
+    /// For how long the connection may be behind until it is refused.
+    #[inline]
+    pub fn patience(&self) -> Patience {
+        let facts = self.context.facts;
+        Patience { with_all: facts.shed_after, with_traffic: facts.shed_mixed_after }
+    }
 }
 
 /// Where the cores of a node put their totals, and read those of all.
@@ -293,6 +307,7 @@ impl State {
             now_second,
             congestion,
             shares: &self.shares,
+            laggards: &self.laggards,
             held_bytes: &self.held_bytes,
         };
         let next = client.read(&mut lent);

@@ -766,7 +766,10 @@ fn who_begins_a_request_and_does_not_go_on_is_closed_and_who_is_idle_is_not() {
         for id in [idle, stalled, slow, steady] {
             assert_eq!(shared.read_client(id), Next::Readable);
         }
-        let is_open = |id| shared.state.borrow_mut().read_client(id).0 == Next::Readable;
+        let is_open = |id| {
+            let next = shared.state.borrow_mut().read_client(id).0;
+            matches!(next, Next::Readable | Next::Again)
+        };
         for second in 1..=25 {
             later.monotonic.0 += 1_000_000_000;
             if second % 5 == 0 {

@@ -235,6 +235,12 @@ impl Stream {
         self.has_hung_up() || self.protection.as_deref().is_some_and(has_heard_end)
     }
 
+    /// Whether a wait for room to send would end at once.
+    pub fn has_room(&self) -> bool {
+        let mut looked_at = [PollFd::new(&self.socket, PollFlags::OUT)];
+        poll(&mut looked_at, Some(&Timespec { tv_sec: 0, tv_nsec: 0 })).is_ok_and(|ready| ready > 0)
+    }
+
     /// How many bytes have arrived that were not received.
     pub fn unread_bytes(&self) -> usize {
         let waiting = rustix::io::ioctl_fionread(&self.socket).map_or(0, |bytes| bytes as usize);

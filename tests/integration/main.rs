@@ -19,6 +19,7 @@ mod leadership;
 mod limits;
 mod malformed;
 mod missing;
+mod overload;
 mod partitions;
 mod passwords;
 mod pubsub;

@@ -1,4 +1,4 @@
-//! What a full core does by default with a crowd that stays behind: traffic is shed, and jobs and
+//! What a core does by default with a crowd that stays behind: traffic is shed, and jobs and
 //! pipelines that wait for their replies are held back.
 //!
 //! The connections are read by hand, in the order in which their tasks would run, and by a clock
@@ -14,6 +14,7 @@ use shards::ids::Nanos;
 use super::{Plan, get, open_by_hand, set, wait_until};
 use crate::core_loop::Shared;
 use crate::core_loop::client::{Flushed, Next};
+use crate::core_loop::shedding::WORKERS_MAX;
 use crate::core_loop::table::ConnectionId;
 use crate::core_loop::turn::FollowUps;
 use crate::net::runtime::on_an_executor;
@@ -66,10 +67,16 @@ struct Crowd {
     callers: Vec<Caller>,
     pair: Vec<u8>,
     now: Nanos,
+    /// Whether a turn follows each round of reads, as where those take all of the core's time.
+    is_busy: bool,
 }
 
 impl Crowd {
     fn new(pair: [Vec<u8>; 2], shed_mixed_after: Nanos) -> Self {
+        Crowd::of(CONNECTIONS, pair, shed_mixed_after)
+    }
+
+    fn of(connections: usize, pair: [Vec<u8>; 2], shed_mixed_after: Nanos) -> Self {
         let shared = Plan::single().assemble().shared;
         shared.state.borrow_mut().facts.shed_mixed_after = shed_mixed_after;
         let open = |_| {
@@ -79,9 +86,9 @@ impl Crowd {
             let (unsent, replies) = Default::default();
             Caller { id, far, next: Next::Readable, unsent, asked: 0, replies, answered: 0 }
         };
-        let callers = (0..CONNECTIONS).map(open).collect();
+        let callers = (0..connections).map(open).collect();
         let now = shared.state.borrow().now.monotonic;
-        let mut crowd = Crowd { shared, callers, pair: pair.concat(), now };
+        let mut crowd = Crowd { shared, callers, pair: pair.concat(), now, is_busy: false };
         crowd.step(|_| 1);
         crowd.drain();
         crowd
@@ -103,6 +110,7 @@ impl Crowd {
         while goes_on {
             goes_on = false;
             self.callers.iter_mut().for_each(|caller| goes_on |= caller.read(&self.shared));
+            goes_on &= !self.is_busy;
         }
         let mut follow_ups = FollowUps::default();
         self.shared.state.borrow_mut().turn(&mut follow_ups);
@@ -118,6 +126,14 @@ impl Crowd {
 
     fn overrun(&mut self) {
         (0..STEPS).for_each(|_| self.step(|_| PAIRS));
+    }
+
+    /// Whether anything is refused before so many steps with so many pairs are over.
+    fn is_shed_within(&mut self, steps: usize, pairs: usize) -> bool {
+        (0..steps).any(|_| {
+            self.step(|_| pairs);
+            self.refused() > 0
+        })
     }
 
     fn drain(&mut self) {
@@ -157,11 +173,32 @@ fn traffic_that_overruns_a_core_is_refused_as_not_done_and_served_again_behind_i
 }
 
 #[test]
+fn traffic_is_shed_whose_values_keep_a_core_busy_that_is_never_full() {
+    for (connections, is_shed) in [(WORKERS_MAX + 1, true), (WORKERS_MAX, false)] {
+        on_an_executor(move || async move {
+            let mut crowd =
+                Crowd::of(connections, [read(), set("key", &"v".repeat(4_000))], TARGET);
+            crowd.is_busy = true;
+            assert_eq!(crowd.is_shed_within(STEPS, 100), is_shed);
+        });
+    }
+}
+
+#[test]
+fn traffic_is_shed_that_the_limits_of_its_connections_hold_back() {
+    on_an_executor(|| async {
+        // Only so many commands that return a value are under way at once.
+        let swap = b"GETDEL a-key-that-nobody-has-written\r\n".to_vec();
+        assert!(Crowd::new([read(), swap], TARGET).is_shed_within(STEPS, PAIRS));
+    });
+}
+
+#[test]
 fn the_socket_of_traffic_is_made_large_enough_to_show_its_queue_before_anything_is_refused() {
     on_an_executor(|| async {
         let mut crowd = Crowd::new([read(), write()], Nanos(1_000_000 * STEP.0));
         crowd.overrun();
-        assert!(crowd.shared.state.borrow().shares.widened_sockets() > 0);
+        assert!(crowd.shared.state.borrow().laggards.widened_sockets() > 0);
         assert_eq!(crowd.refused(), 0);
     });
 }
@@ -177,9 +214,20 @@ fn loads_and_exports_are_held_back_and_so_is_traffic_where_shedding_is_off() {
             let mut in_flight = crowd.callers.iter().map(|caller| caller.asked - caller.answered);
             assert!(in_flight.any(|requests| requests > 20 * PAIRS), "nobody has fallen behind");
             assert_eq!(crowd.refused(), 0);
-            assert_eq!(crowd.shared.state.borrow().shares.widened_sockets(), 0);
+            assert_eq!(crowd.shared.state.borrow().laggards.widened_sockets(), 0);
         });
     }
+}
+
+#[test]
+fn pipelines_that_wait_for_their_replies_are_not_refused_however_long_that_takes() {
+    on_an_executor(|| async {
+        let mut crowd = Crowd::new([read(), write()], TARGET);
+        (0..STEPS).for_each(|_| crowd.step(|in_flight| (10 * PAIRS).saturating_sub(in_flight / 2)));
+        let answered = crowd.callers[0].answered;
+        assert!(answered * TARGET.0 as usize <= 10 * PAIRS * STEPS * STEP.0 as usize, "no wait");
+        assert_eq!(crowd.refused(), 0);
+    });
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Who asks too much: what waits for a later turn, and what is refused where `shed_after` is set.
 //! What is refused by default is in [`crowds`](super::crowds).
 
-use std::io::Write;
+use std::io::{Read as _, Write};
 use std::mem::MaybeUninit;
 use std::net::TcpStream;
 use std::rc::Rc;
@@ -149,27 +149,111 @@ fn one_connection_that_stays_behind_with_scripts_is_refused() {
 }
 
 #[test]
-fn who_has_no_right_to_a_larger_socket_is_refused_until_he_no_longer_fills_his_small_one() {
+fn a_small_socket_that_was_full_does_not_show_that_its_client_has_caught_up() {
     on_an_executor(|| async {
         let shared = Plan::single().assemble().shared;
-        let _rights: Vec<_> = std::iter::from_fn(|| shared.state.borrow().shares.widen()).collect();
+        shared.state.borrow_mut().facts.shed_after = Nanos(1_000);
+        let laggards = || shared.state.borrow().laggards.widen();
+        let _rights: Vec<_> = std::iter::from_fn(laggards).collect();
         let (id, mut far) = open_by_hand(&shared);
-        let writes = [1_100, 1_500].map(|count| set("k", "v").repeat(count));
-        assert_eq!(shed(&shared, (id, &mut far), writes, 2_600), (Next::Readable, 0));
-        let counts = || {
-            let state = shared.state.borrow();
-            (state.session_counters.commands, state.counters.late_commands)
+        let stream = shared.state.borrow().clients.get(id).expect("it is open").stream();
+        shared.state.borrow_mut().begin_input();
+        let mut refused_of = |requests: usize, after_ns: u64| {
+            let bytes = set("k", &"v".repeat(1_000)).repeat(requests);
+            far.write_all(&bytes).expect("written");
+            wait_until("it has arrived", || stream.unread_bytes() == bytes.len());
+            let before = shared.state.borrow().counters.late_commands;
+            // The clock is not read again while the core is busy.
+            shared.state.borrow_mut().now.monotonic.0 += after_ns;
+            shared.read_client(id);
+            shared.state.borrow().counters.late_commands - before
         };
-        for more_refused in [1, 0] {
-            let (commands, refused) = counts();
-            far.write_all(&get("k")).expect("written");
-            wait_until("it is received", || {
-                shared.read_client(id);
-                counts().0 > commands
-            });
-            assert_eq!(counts().1, refused + more_refused);
-        }
+        assert_eq!([refused_of(40, 0), refused_of(40, 999), refused_of(40, 1)], [0, 0, 40]);
+        assert_eq!(refused_of(40, 1), 0, "a further receive had found nothing");
     });
+}
+
+#[test]
+fn a_pipeline_that_fills_a_small_socket_gets_a_larger_one_before_it_is_taken_for_a_queue() {
+    on_an_executor(|| async {
+        let shared = Plan::single().assemble().shared;
+        shared.state.borrow_mut().facts.shed_after = Nanos(1_000);
+        let (id, mut far) = open_by_hand(&shared);
+        let stream = shared.state.borrow().clients.get(id).expect("it is open").stream();
+        shared.state.borrow_mut().begin_input();
+        for _ in 0..10 {
+            let bytes = set("k", &"v".repeat(40_000));
+            far.write_all(&bytes).expect("written");
+            wait_until("it has arrived", || stream.unread_bytes() == bytes.len());
+            shared.state.borrow_mut().now.monotonic.0 += 300;
+            shared.read_client(id);
+        }
+        assert_eq!(shared.state.borrow().counters.late_commands, 0);
+    });
+}
+
+#[test]
+fn who_is_shed_has_much_more_refused_at_once_than_others_are_served() {
+    on_an_executor(|| async {
+        let shared = Plan::single().assemble().shared;
+        shared.state.borrow_mut().facts.shed_after = Nanos(1_000);
+        let (id, mut far) = open_by_hand(&shared);
+        let stream = shared.state.borrow().clients.get(id).expect("it is open").stream();
+        stream.widen(2 << 20);
+        let bytes = set("k", &"v".repeat(1_000)).repeat(1_000);
+        far.write_all(&bytes).expect("written");
+        wait_until("it has arrived", || stream.unread_bytes() == bytes.len());
+        assert_eq!(shared.read_client(id), Next::Again);
+        shared.state.borrow_mut().now.monotonic.0 += 1_000;
+        shared.read_client(id);
+        assert_eq!(stream.unread_bytes(), 0);
+    });
+}
+
+/// A connection asks for far more bytes than the core sends at once, and takes what is sent or
+/// not. Returns whether it is refused after it has waited for that for longer than `shed_after`.
+fn is_shed_for_its_replies(takes_them: bool) -> bool {
+    const STEP: Nanos = Nanos(1_000_000);
+    let test = move || async move {
+        let shared = Plan::single().assemble().shared;
+        let (id, mut far) = open_by_hand(&shared);
+        let stream = shared.state.borrow().clients.get(id).expect("it is open").stream();
+        stream.widen(1 << 20);
+        far.write_all(&[set("k", &"v".repeat(4_000)), get("k").repeat(30_000)].concat())
+            .expect("written");
+        far.set_nonblocking(true).expect("a socket");
+        let began = shared.state.borrow().now.monotonic;
+        let mut turns = 0..;
+        let mut turn = |takes_them: bool| {
+            let mut state = shared.state.borrow_mut();
+            // The clock is not read again while the core is busy.
+            state.begin_input();
+            state.now.monotonic = Nanos(began.0 + turns.next().expect("endless") * STEP.0);
+            while state.read_client(id).0 == Next::Again {}
+            state.turn(&mut FollowUps::default());
+            state.flush_client_rest(id, true);
+            if takes_them {
+                far.read_to_end(&mut Vec::new()).expect_err("it stays open");
+            }
+        };
+        wait_until("its socket is full, unless it takes them", || {
+            turn(takes_them);
+            takes_them || !stream.has_room()
+        });
+        (0..5).for_each(|_| turn(takes_them));
+        shared.state.borrow_mut().facts.shed_after = Nanos(50 * STEP.0);
+        (0..100).for_each(|_| turn(takes_them));
+        (0..20).for_each(|_| turn(true));
+        shared.state.borrow().counters.late_commands > 0
+    };
+    let settings = ExecutorSettings { name: "by-hand".to_owned(), cpu: None };
+    start_executor(&settings, test).expect("an executor").join().expect("the test holds")
+}
+
+#[test]
+fn who_waits_for_the_core_to_send_is_behind_and_who_takes_no_replies_is_not() {
+    assert!(is_shed_for_its_replies(true));
+    assert!(!is_shed_for_its_replies(false));
 }
 
 #[test]
