@@ -615,7 +615,8 @@ impl Client {
         let unread = || {
             let bytes = unread_bytes(&self.stream, &self.held);
             let filling_bytes = if is_small { FILLING_BYTES_MIN } else { SHED_FILLING_BYTES_MIN };
-            Unread { bytes, may_be_full: bytes >= filling_bytes || self.was_socket_full }
+            let may_be_full = bytes >= filling_bytes || self.was_socket_full;
+            Unread { bytes, may_be_full, kept_bytes: self.input.len() }
         };
         if self.shedding.hold_back(now, core, unread) && is_small && unread().may_be_full {
             self.widen(lent.laggards);

@@ -16,6 +16,7 @@
 //!
 //! Invariant: no wait is taken for longer than it was.
 
+use proto::limits::REQUESTS_IN_FLIGHT_MAX;
 use shards::ids::Nanos;
 use shards::request::Request;
 
@@ -23,13 +24,25 @@ use super::backlog::Backlog;
 
 /// A wait of so many times the setting is too long even if the one before was longer.
 const TARGETS_MAX: u64 = 3;
+/// What a pipeline has waiting changes by the part of it that is being answered: up to so many
+/// bytes of short requests. A queue has to grow by more, and by half.
+const GROWTH_BYTES_MIN: usize = REQUESTS_IN_FLIGHT_MAX * 100;
 
-/// What waits on a socket.
+/// The input of a connection that waits.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Unread {
+    /// On its socket.
     pub bytes: usize,
     /// Whether that may be all there is room for, so that more waits in the client.
     pub may_be_full: bool,
+    /// Received, and not parsed for want of room. One receive can take most of a pipeline.
+    pub kept_bytes: usize,
+}
+
+impl Unread {
+    fn all_bytes(&self) -> usize {
+        self.bytes + self.kept_bytes
+    }
 }
 
 /// The waits of a connection since it last caught up. See the module's description.
@@ -78,7 +91,8 @@ impl Sojourn {
         if self.lap.backlog.is_over() {
             let ended = std::mem::take(&mut self.lap);
             was_traffic = ended.is_traffic();
-            let first_bytes = self.long_laps.map_or(ended.unread.bytes, |laps| laps.first_bytes);
+            let first_bytes =
+                self.long_laps.map_or(ended.unread.all_bytes(), |laps| laps.first_bytes);
             self.long_laps = (was_traffic && ended.waited_ns >= target.0)
                 .then_some(LongLaps { first_bytes, last_ns: ended.waited_ns });
             self.lap.unread = unread();
@@ -108,11 +122,10 @@ impl Sojourn {
     /// that show it.
     pub fn overrun_for(&self, now: Nanos, target: Nanos) -> Option<Nanos> {
         let LongLaps { first_bytes, last_ns } = self.long_laps?;
-        let (Unread { bytes, may_be_full }, age_ns) = (self.lap.unread, self.lap.backlog.age(now));
-        // What a pipeline has on its socket changes by the part of it that is being answered.
-        let has_grown = bytes >= first_bytes + first_bytes / 2;
+        let (unread, age_ns) = (self.lap.unread, self.lap.backlog.age(now));
+        let has_grown = unread.all_bytes() >= first_bytes + GROWTH_BYTES_MIN.max(first_bytes / 2);
         let is_overrun = age_ns >= last_ns.min(TARGETS_MAX * target.0)
-            && (has_grown || may_be_full)
+            && (has_grown || unread.may_be_full)
             && self.lap.is_traffic();
         is_overrun.then(|| Nanos(last_ns + age_ns))
     }
@@ -128,14 +141,16 @@ mod tests {
     use super::*;
 
     const TARGET: Nanos = Nanos(100);
-    /// With so many bytes the socket may be full.
+    /// Bytes that are received in each nanosecond.
+    const PACE: usize = GROWTH_BYTES_MIN / 50;
+    /// At the start of so long a lap the socket may be full.
     const FULL: u64 = 500;
     /// Whether requests read, and whether others are held back.
     type Kind = (&'static [bool], bool);
     const TRAFFIC: Kind = (&[true, false], true);
 
-    /// Runs laps of these kinds and lengths, with a byte in each nanosecond. Returns in which of
-    /// them the connection is first found overrun and for how long, and whether one was traffic.
+    /// Runs laps of these kinds and lengths. Returns in which of them the connection is first found
+    /// overrun and for how long, and whether one was traffic.
     fn run(laps: &[(Kind, u64)]) -> (Option<(usize, u64)>, bool) {
         let mut batch = RequestBatch::default();
         let operation = Operation::GetStart { halvings: 0, peek: false };
@@ -145,14 +160,15 @@ mod tests {
         for (number, &((reads, has_company), length)) in laps.iter().enumerate() {
             let mut requests = vec![batch.requests()[0]; reads.len()];
             requests.iter_mut().zip(reads).for_each(|(request, &reads)| request.is_read = reads);
-            let unread = Unread { bytes: length as usize, may_be_full: length >= FULL };
+            let bytes = length as usize * PACE;
+            let unread = Unread { bytes, may_be_full: length >= FULL, kept_bytes: 0 };
             for _ in 0..length {
                 was_traffic |= sojourn.note_held((now, TARGET), has_company, || unread);
                 now.0 += 1;
                 if let Some(span) = sojourn.overrun_for(now, TARGET) {
                     return (Some((number, span.0)), was_traffic);
                 }
-                sojourn.note_received(1, now);
+                sojourn.note_received(PACE, now);
                 sojourn.note_requests(&requests);
             }
         }
@@ -184,6 +200,24 @@ mod tests {
     }
 
     #[test]
+    fn a_queue_has_not_grown_by_what_was_kept_or_being_answered_before() {
+        let has_grown = |laps: [(usize, usize); 2]| {
+            let mut sojourn = Sojourn::default();
+            for (now, (bytes, kept_bytes)) in [Nanos(0), TARGET].into_iter().zip(laps) {
+                sojourn.note_received(usize::MAX, now);
+                let unread = Unread { bytes, kept_bytes, may_be_full: false };
+                sojourn.note_held((now, TARGET), true, || unread);
+                (sojourn.lap.has_read, sojourn.lap.has_written) = (true, true);
+            }
+            sojourn.overrun_for(Nanos(2 * TARGET.0), TARGET).is_some()
+        };
+        assert!(!has_grown([(20_000, 200_000), (280_000, 0)]));
+        assert!(has_grown([(20_000, 0), (20_000, 200_000)]));
+        assert!(!has_grown([(20_000, 0), (19_999 + GROWTH_BYTES_MIN, 0)]));
+        assert!(has_grown([(20_000, 0), (20_000 + GROWTH_BYTES_MIN, 0)]));
+    }
+
+    #[test]
     fn loads_exports_and_who_waits_alone_are_never_overrun_and_keep_their_sockets() {
         for job in [(&[false][..], true), (&[true], true), (TRAFFIC.0, false)] {
             assert_eq!(run(&[(job, 100), (job, 200), (job, 400)]), (None, false));
@@ -200,7 +234,7 @@ mod tests {
     #[test]
     fn the_time_between_two_laps_is_no_wait() {
         let traffic = Lap { has_read: true, has_written: true, ..Lap::default() };
-        let (mut sojourn, byte) = (Sojourn::default(), Unread { bytes: 1, may_be_full: false });
+        let (mut sojourn, byte) = (Sojourn::default(), Unread { bytes: 1, ..Unread::default() });
         sojourn.note_held((Nanos(0), TARGET), true, || byte);
         sojourn.lap = Lap { backlog: sojourn.lap.backlog, has_company: true, ..traffic };
         sojourn.note_received(1, Nanos(107));
