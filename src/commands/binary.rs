@@ -349,6 +349,8 @@ pub fn refuse_late(
     if settings.needs_password || glance(input).is_none() {
         return (0, 0);
     }
+    // The first may be a write that had to wait. The reads behind it are not to wait in its place.
+    connection.must_wait(Company::All);
     let mark = settings.mark(context.now.monotonic);
     let wire = wire_status(Status::Overloaded, Context::Other);
     let (mut count, mut rest, mut first) = (0, input, None);

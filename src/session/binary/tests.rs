@@ -399,6 +399,21 @@ fn a_run_of_late_requests_is_answered_as_if_the_engine_had_refused_each_wherever
 }
 
 #[test]
+fn reads_do_not_wait_for_each_other_behind_a_write_that_had_to_wait_and_was_refused() {
+    let mut harness = Harness::new(PortKind::AnyCore);
+    harness.facts.value_bytes_max = 1 << 20;
+    let reads = encoded(&[Request::new(get(b"k"), 1)]).repeat(500);
+    harness.feed(&reads);
+    let write = encoded(&[Request::new(store(StoreMode::Set, b"k", b"v"), 2)]);
+    assert_eq!(harness.feed(&write), 0, "it has to wait");
+    harness.session.set_refusing(true);
+    harness.send(b"");
+    assert_eq!(harness.counters.late, 1);
+    harness.session.set_refusing(false);
+    assert_eq!(harness.feed(&reads), reads.len());
+}
+
+#[test]
 fn a_stranger_is_sent_away_and_not_asked_to_try_again() {
     let mut harness = Harness::new(PortKind::AnyCore);
     harness.facts.passwords = Passwords::parse("secret", false).expect("a password");

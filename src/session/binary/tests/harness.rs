@@ -269,25 +269,32 @@ impl Harness {
         }
     }
 
+    /// Gives bytes to the session once, behind those that it has left. Returns how many it takes.
+    pub fn feed(&mut self, bytes: &[u8]) -> usize {
+        self.unconsumed.extend_from_slice(bytes);
+        let mut context = SessionContext {
+            now: Now { monotonic: Nanos(9_000_000_000), wall: Millis(1_700_000_004_000) },
+            requests: &mut self.requests,
+            cluster: &self.cluster,
+            facts: &self.facts,
+            clients: &mut self.clients,
+            buffers: &mut self.buffers,
+            counters: &mut self.counters,
+            scripts: &mut Rounds::default(),
+            pubsub: &mut PubSub::default(),
+            waiting: &mut Waiting::default(),
+        };
+        let received = self.session.receive(&self.unconsumed, &mut context);
+        assert!(received.consumed <= self.unconsumed.len());
+        self.unconsumed.drain(..received.consumed);
+        received.consumed
+    }
+
     /// Gives bytes to the session, runs the engine until nothing moves, and takes the output.
     pub fn send(&mut self, bytes: &[u8]) {
         self.unconsumed.extend_from_slice(bytes);
         loop {
-            let mut context = SessionContext {
-                now: Now { monotonic: Nanos(9_000_000_000), wall: Millis(1_700_000_004_000) },
-                requests: &mut self.requests,
-                cluster: &self.cluster,
-                facts: &self.facts,
-                clients: &mut self.clients,
-                buffers: &mut self.buffers,
-                counters: &mut self.counters,
-                scripts: &mut Rounds::default(),
-                pubsub: &mut PubSub::default(),
-                waiting: &mut Waiting::default(),
-            };
-            let received = self.session.receive(&self.unconsumed, &mut context);
-            assert!(received.consumed <= self.unconsumed.len());
-            self.unconsumed.drain(..received.consumed);
+            let consumed = self.feed(b"");
             let was_empty = self.requests.is_empty();
             self.run_engine();
             // Everything is here for three milliseconds.
@@ -297,7 +304,7 @@ impl Harness {
                 let length = self.session.output().len();
                 self.session.consume_output(length, &mut self.buffers);
             }
-            if (was_empty && received.consumed == 0) || self.session.is_closing() {
+            if (was_empty && consumed == 0) || self.session.is_closing() {
                 break;
             }
         }
