@@ -67,6 +67,9 @@ const SEND_DEADLINE: Duration = Duration::from_secs(60);
 const PROGRESS_SECONDS: u64 = 10;
 /// or at least bring so many bytes in each such period.
 const PROGRESS_BYTES: usize = 64 << 10;
+/// One that has fewer so far, and follows others, may pause for so many seconds. A pipeline is cut
+/// wherever its client's buffer ends, and that client may then be busy with megabytes of replies.
+const PAUSE_SECONDS_MAX: u64 = 300;
 /// A connection without requests for so many seconds gives its buffers back.
 const IDLE_SECONDS: u64 = 5;
 
@@ -120,6 +123,8 @@ pub struct Client {
     progress_second: u64,
     /// Bytes received since.
     progress_bytes: usize,
+    /// Whether a whole request has ever come.
+    has_asked: bool,
     /// When something was last received, in seconds; zero once its buffers were given back.
     active_second: u64,
 }
@@ -187,6 +192,7 @@ impl Client {
             since_second: now_second,
             progress_second: now_second,
             progress_bytes: 0,
+            has_asked: false,
             active_second: now_second,
         }
     }
@@ -489,12 +495,18 @@ impl Client {
             self.progress_bytes = 0;
             return false;
         }
-        if now_second.saturating_sub(self.progress_second) < PROGRESS_SECONDS {
+        let seconds = now_second.saturating_sub(self.progress_second);
+        if seconds < PROGRESS_SECONDS {
             return false;
         }
         if self.progress_bytes >= PROGRESS_BYTES {
             self.progress_second = now_second;
             self.progress_bytes = 0;
+            return false;
+        }
+        let was_short = self.input.len().saturating_sub(self.progress_bytes) < PROGRESS_BYTES;
+        if self.has_asked && was_short && seconds < PAUSE_SECONDS_MAX {
+            self.input.shrink();
             return false;
         }
         self.break_off();
@@ -793,6 +805,7 @@ impl Client {
     fn note_progress(&mut self, received: usize, has_ended_one: bool, lent: &mut Lent<'_>) {
         *lent.received_bytes += received as u64;
         self.active_second = lent.now_second;
+        self.has_asked |= has_ended_one;
         if has_ended_one || self.input.is_empty() && !self.session.is_within_request() {
             self.progress_second = lent.now_second;
             self.progress_bytes = 0;

@@ -42,7 +42,9 @@ use crate::mesh;
 use crate::net::clock;
 use crate::net::listener::{Listener, Sharing};
 use crate::net::protection::Protection;
-use crate::net::runtime::{ExecutorSettings, ExecutorThread, spawn, start_executor, yield_now};
+use crate::net::runtime::{
+    ExecutorSettings, ExecutorThread, on_an_executor, spawn, start_executor, yield_now,
+};
 use crate::net::stream::Stream;
 use crate::passwords::Passwords;
 use crate::peers::PeerConfig;
@@ -770,11 +772,16 @@ fn who_begins_a_request_and_does_not_go_on_is_closed_and_who_is_idle_is_not() {
             let next = shared.state.borrow_mut().read_client(id).0;
             matches!(next, Next::Readable | Next::Again)
         };
-        for second in 1..=25 {
+        for second in 1..=325 {
             later.monotonic.0 += 1_000_000_000;
-            if second % 5 == 0 {
+            if second % 5 == 0 && second <= 25 {
                 slow_far.write_all(&[b'v'; 40_000]).expect("written");
-                assert!(is_open(slow), "closed in second {second}");
+                assert!(is_open(slow), "who goes on was closed in second {second}");
+            }
+            if second == 25 {
+                assert!(!is_open(stalled), "half a request is not kept for long");
+            }
+            if second % 5 == 0 {
                 // Its buffer is sent when it is full, which is always within a request.
                 steady_far.write_all(b"NG\r\nPI").expect("written");
                 assert!(is_open(steady), "whole requests did not count, in second {second}");
@@ -785,11 +792,33 @@ fn who_begins_a_request_and_does_not_go_on_is_closed_and_who_is_idle_is_not() {
             look_after_clients(&shared).await;
         }
         assert!(is_open(idle), "who owes nothing may stay");
-        assert!(!is_open(stalled), "half a request is not kept for ever");
-        assert!(is_open(slow), "who goes on may take its time");
     };
     let settings = ExecutorSettings { name: "by-hand".to_owned(), cpu: None };
     start_executor(&settings, test).expect("an executor").join().expect("the test holds");
+}
+
+#[test]
+fn a_pipeline_may_pause_for_minutes_within_a_short_request_and_not_within_a_long_one() {
+    on_an_executor(|| async {
+        let shared = Plan::single().assemble().shared;
+        for (sent_bytes, lasts) in [(10, 300..=300), (200_000, 10..=20)] {
+            let (id, mut far) = open_by_hand(&shared);
+            let request = set("k", &"v".repeat(300_000));
+            let stream = shared.state.borrow().clients.get(id).expect("it is open").stream();
+            // The clock is not read again while the core is busy.
+            shared.state.borrow_mut().begin_input();
+            for piece in [b"PING\r\n", &request[..sent_bytes]].concat().chunks(16 << 10) {
+                far.write_all(piece).expect("written");
+                wait_until("it has arrived", || stream.unread_bytes() == piece.len());
+                shared.state.borrow_mut().read_client(id);
+            }
+            let mut state = shared.state.borrow_mut();
+            let began = state.now_second();
+            let client = state.clients.get_mut(id).expect("it is open");
+            let closed = (0..1_000).find(|seconds| client.check_progress(began + seconds, false));
+            assert!(closed.is_some_and(|seconds| lasts.contains(&seconds)), "{closed:?}");
+        }
+    });
 }
 
 #[test]
@@ -904,7 +933,7 @@ fn cores_that_never_sleep_keep_time_hear_each_other_and_stop() {
 
 #[test]
 fn who_finds_no_place_in_a_line_is_offered_only_what_is_there() {
-    crate::net::runtime::on_an_executor(|| async {
+    on_an_executor(|| async {
         let shared = Plan { shards: 1, ..Plan::single() }.assemble().shared;
         let (id, mut far) = open_by_hand(&shared);
         far.write_all(b"RPUSH jobs 1\r\n").expect("written");

@@ -202,6 +202,11 @@ impl Input {
         self.bytes().len()
     }
 
+    /// Gives up all room beyond what is kept: it may be the megabytes of another's long message.
+    pub fn shrink(&mut self) {
+        self.kept.shrink_to_fit();
+    }
+
     fn bytes(&self) -> &[u8] {
         self.kept.get(ROOM_BEFORE_BYTES + self.used..).unwrap_or_default()
     }
@@ -390,6 +395,23 @@ mod tests {
         );
         receive(message(9 << 20, 5), &mut scratch);
         assert_ne!(scratch.spare.buffer.as_ptr(), spare, "an idle core keeps little");
+    }
+
+    #[test]
+    fn the_start_of_a_message_gives_up_the_room_of_a_long_one_and_goes_on_as_before() {
+        let sent = [&20_004_u32.to_le_bytes()[..], &[7; 20_000]].concat();
+        let (mut input, mut scratch) = (Input::default(), Scratch::default());
+        scratch.spare.give(Vec::with_capacity(SPARE_BYTES_MAX));
+        let mut messages = Vec::new();
+        for (piece, capacity) in [(sent, SPARE_BYTES_MAX), (vec![7; 4], 0)] {
+            let pieces = Pieces(RefCell::new(piece), usize::MAX);
+            let consume = |bytes: &[u8]| parse(bytes, &mut messages);
+            input.receive(&pieces, &mut scratch, consume).expect("no error");
+            assert_eq!(input.kept.capacity(), capacity);
+            input.shrink();
+            assert!(input.kept.capacity() <= ROOM_BEFORE_BYTES + input.len());
+        }
+        assert_eq!(messages, [[7; 20_004]]);
     }
 
     #[test]
