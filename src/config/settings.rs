@@ -255,10 +255,10 @@ pub const SETTINGS: &[Setting] = &[
         "shed_mixed_after",
         "DURATION",
         "250ms",
-        "Where more than eight connections of a core are behind, one that reads and writes is \
-         refused until it has caught up, once its requests wait this long and their queue grows. \
-         One that only writes or only reads is held back instead, as bulk loads expect; with 0s \
-         all are",
+        "Where a core is full, or more than eight of its connections are behind, one that reads \
+         and writes is refused until it has caught up, once its requests wait this long and their \
+         queue grows or fills its socket. One that only writes or only reads is held back \
+         instead, as bulk loads expect; with 0s all are",
     ),
     setting(
         "shed_after",

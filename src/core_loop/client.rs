@@ -109,8 +109,8 @@ pub struct Client {
     shedding: Shedding,
     /// Its right to a larger socket, once it has one.
     widened: Option<Rc<()>>,
-    /// Whether the last read took as much as a socket without that right may hold. For a moment it
-    /// is empty then, also where a queue stands in the client.
+    /// Whether the last read took as much as a socket without that right may hold, and more than
+    /// one request. For a moment it is empty then, also where a queue stands in the client.
     was_socket_full: bool,
     /// Requests that are not on the socket any more, if there are any.
     held: Option<Box<HeldInput>>,
@@ -532,7 +532,9 @@ impl Client {
         let facts = lent.context.facts;
         // The other half of its time is for carrying it out.
         let is_late = self.backlog.age(now) > facts.request_deadline.0 / 2;
-        let is_shed = self.shedding.is_behind() && self.shedding.refuses(now, lent.patience());
+        let has_unread = || unread_bytes(&self.stream, &self.held) > 0;
+        let is_shed =
+            self.shedding.is_behind() && self.shedding.refuses(now, lent.patience(), has_unread);
         if is_shed {
             self.widen(lent.laggards);
         }
@@ -630,7 +632,8 @@ impl Client {
             let may_be_full = bytes >= filling_bytes || self.was_socket_full;
             Unread { bytes, may_be_full, kept_bytes: self.input.len() }
         };
-        if self.shedding.hold_back(now, core, unread) && is_small && unread().may_be_full {
+        let needs_room = self.shedding.hold_back(now, core, lent.shares.has_queue(), unread);
+        if needs_room && is_small && unread().may_be_full {
             self.widen(lent.laggards);
         }
     }
@@ -717,11 +720,14 @@ impl Client {
         let source = Source { held: self.held.as_deref(), stream: &*self.stream };
         match self.input.receive_up_to(room_bytes, &source, lent.scratch, parser) {
             Ok(Received { transfer: Transfer::Bytes(count), filled }) => {
-                self.note_progress(count, lent.context.counters.commands > commands, lent);
+                let ended = lent.context.counters.commands - commands;
+                self.note_progress(count, ended > 0, lent);
                 let taken_bytes = self.stream.taken_bytes(count);
                 self.backlog.shrink(taken_bytes);
                 self.shedding.note_received(taken_bytes, lent.context.now.monotonic);
-                self.was_socket_full = count >= FILLING_BYTES_MIN && self.widened.is_none();
+                self.was_socket_full = count >= FILLING_BYTES_MIN
+                    && self.widened.is_none()
+                    && ended + u64::from(!self.input.is_empty()) > 1;
                 // Where more waits, the others on this core get their turn first.
                 let has_more =
                     filled || self.was_socket_full || self.is_blocked || self.held.is_some();

@@ -81,6 +81,11 @@ impl Shares {
         if has_share { SHARE_BYTES } else { SMALL_BYTES }
     }
 
+    /// Whether anybody waits for a share.
+    pub fn has_queue(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
     /// Lets a connection wait for its share, behind the others.
     pub fn queue(&mut self, id: ConnectionId) {
         self.queue.push_back(id);

@@ -106,16 +106,21 @@ impl Shedding {
 
     /// The connection is held back, and leaves `unread` on its socket. Returns whether that has to
     /// be a large one, so that its queue shows.
+    ///
+    /// Where `others_queue` for a share, those who keep up may have filled the core, and all of its
+    /// overload falls on a few.
     pub fn hold_back(
         &mut self,
         now: Nanos,
         (patience, laggards): (Patience, &Laggards),
+        others_queue: bool,
         unread: impl FnOnce() -> Unread,
     ) -> bool {
         let lag = self.lag.get_or_insert_with(|| Lag { since: now, ..Lag::default() }.into());
         lag.held.get_or_insert_with(|| laggards.held.clone());
+        let has_company = others_queue || laggards.are_a_crowd();
         let is_traffic = patience.with_traffic.0 > 0
-            && lag.sojourn.note_held((now, patience.with_traffic), laggards.are_a_crowd(), unread);
+            && lag.sojourn.note_held((now, patience.with_traffic), has_company, unread);
         // The other half of the time tells whether it is behind, or has only filled a small socket.
         is_traffic || lag.has_lasted(now, Nanos(patience.with_all.0 / 2))
     }
@@ -157,15 +162,24 @@ impl Shedding {
     }
 
     /// Whether what is received next is refused. That begins only with a connection that has just
-    /// been held back, so never with one that keeps up.
-    pub fn refuses(&mut self, now: Nanos, patience: Patience) -> bool {
+    /// been held back and still `has_unread` input, so never with one that keeps up.
+    pub fn refuses(
+        &mut self,
+        now: Nanos,
+        patience: Patience,
+        has_unread: impl FnOnce() -> bool,
+    ) -> bool {
         let Some(lag) = &mut self.lag else { return false };
         match lag.refused_until {
             Some(until) if now >= until => self.lag = None,
             None if lag.held.is_some() => {
                 let overrun = lag.sojourn.overrun_for(now, patience.with_traffic);
                 let after = Some(patience.with_all).filter(|&after| lag.has_lasted(now, after));
-                lag.refused_until = overrun.or(after).map(|span| Nanos(now.0 + span.0));
+                match overrun.or(after) {
+                    Some(span) if has_unread() => lag.refused_until = Some(Nanos(now.0 + span.0)),
+                    Some(_) => self.lag = None,
+                    None => {}
+                }
             }
             _ => {}
         }
@@ -181,7 +195,7 @@ mod tests {
 
     fn held_at(now: u64, laggards: &Laggards) -> Shedding {
         let mut shedding = Shedding::default();
-        shedding.hold_back(Nanos(now), (WITH_ALL, laggards), Unread::default);
+        shedding.hold_back(Nanos(now), (WITH_ALL, laggards), false, Unread::default);
         shedding
     }
 
@@ -189,8 +203,8 @@ mod tests {
     fn who_sends_as_fast_as_he_is_refused_is_served_for_half_of_the_time() {
         let (mut shedding, laggards) = (Shedding::default(), Laggards::default());
         let refused = (0..1_000).filter(|&time| {
-            let refuses = shedding.refuses(Nanos(time), WITH_ALL);
-            shedding.hold_back(Nanos(time), (WITH_ALL, &laggards), Unread::default);
+            let refuses = shedding.refuses(Nanos(time), WITH_ALL, || true);
+            shedding.hold_back(Nanos(time), (WITH_ALL, &laggards), false, Unread::default);
             refuses
         });
         assert!(refused.eq((0..1_000).filter(|time| time / 100 % 2 == 1)));
@@ -199,16 +213,17 @@ mod tests {
     #[test]
     fn nothing_is_shed_where_that_is_not_set_or_the_last_wait_was_not_for_the_core() {
         let mut shedding = held_at(0, &Laggards::default());
-        assert!(!shedding.refuses(Nanos(1_000), Patience { with_all: Nanos(0), ..WITH_ALL }));
+        let endless = Patience { with_all: Nanos(0), ..WITH_ALL };
+        assert!(!shedding.refuses(Nanos(1_000), endless, || true));
         shedding.note_other_wait();
-        assert!(!shedding.refuses(Nanos(1_000), WITH_ALL));
+        assert!(!shedding.refuses(Nanos(1_000), WITH_ALL, || true));
     }
 
     #[test]
     fn a_crowd_is_made_of_those_who_are_held_back_now() {
         let laggards = Laggards::default();
         let mut all: Vec<_> = (0..WORKERS_MAX).map(|_| held_at(0, &laggards)).collect();
-        all[0].hold_back(Nanos(1), (WITH_ALL, &laggards), Unread::default);
+        all[0].hold_back(Nanos(1), (WITH_ALL, &laggards), false, Unread::default);
         let ends: [fn(&mut Shedding); 2] = [Shedding::catch_up, Shedding::note_other_wait];
         for end in ends {
             assert!(!laggards.are_a_crowd());

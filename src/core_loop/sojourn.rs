@@ -8,7 +8,8 @@
 //!   shrinks.
 //! - They become more, or so many that the socket may not hold all. A pipeline that waits for its
 //!   replies never has more than its depth.
-//! - Many other connections are held back too. A few hold up nobody but themselves.
+//! - Others queue at a full core, or many are held back too. A few at a core that has room hold up
+//!   nobody but themselves.
 //!
 //! The wait is CoDel's *sojourn time* (RFC 8289), taken in laps: a lap begins when the connection
 //! is held back, and ends when all is received that lay on its socket then. What waits in the

@@ -148,47 +148,84 @@ fn one_connection_that_stays_behind_with_scripts_is_refused() {
     });
 }
 
+/// A connection with a `shed_after` of 1,000 ns sends each of `pieces` so many nanoseconds after
+/// the last, and is read once. Returns what it waits for each time, and how much was refused.
+fn read_once_each<'a>(
+    shared: &Rc<Shared>,
+    pieces: impl Iterator<Item = (&'a [u8], u64)>,
+) -> Vec<(Next, u64)> {
+    shared.state.borrow_mut().facts.shed_after = Nanos(1_000);
+    let (id, mut far) = open_by_hand(shared);
+    let stream = shared.state.borrow().clients.get(id).expect("it is open").stream();
+    // The clock is not read again while the core is busy.
+    shared.state.borrow_mut().begin_input();
+    let read = |(bytes, after_ns): (&[u8], u64)| {
+        far.write_all(bytes).expect("written");
+        wait_until("it has arrived", || stream.unread_bytes() == bytes.len());
+        let before = shared.state.borrow().counters.late_commands;
+        shared.state.borrow_mut().now.monotonic.0 += after_ns;
+        (shared.read_client(id), shared.state.borrow().counters.late_commands - before)
+    };
+    pieces.map(read).collect()
+}
+
 #[test]
 fn a_small_socket_that_was_full_does_not_show_that_its_client_has_caught_up() {
     on_an_executor(|| async {
         let shared = Plan::single().assemble().shared;
-        shared.state.borrow_mut().facts.shed_after = Nanos(1_000);
         let laggards = || shared.state.borrow().laggards.widen();
         let _rights: Vec<_> = std::iter::from_fn(laggards).collect();
-        let (id, mut far) = open_by_hand(&shared);
-        let stream = shared.state.borrow().clients.get(id).expect("it is open").stream();
-        shared.state.borrow_mut().begin_input();
-        let mut refused_of = |requests: usize, after_ns: u64| {
-            let bytes = set("k", &"v".repeat(1_000)).repeat(requests);
-            far.write_all(&bytes).expect("written");
-            wait_until("it has arrived", || stream.unread_bytes() == bytes.len());
-            let before = shared.state.borrow().counters.late_commands;
-            // The clock is not read again while the core is busy.
-            shared.state.borrow_mut().now.monotonic.0 += after_ns;
-            shared.read_client(id);
-            shared.state.borrow().counters.late_commands - before
-        };
-        assert_eq!([refused_of(40, 0), refused_of(40, 999), refused_of(40, 1)], [0, 0, 40]);
-        assert_eq!(refused_of(40, 1), 0, "a further receive had found nothing");
+        let request = set("k", &"v".repeat(1_000));
+        let bytes = request.repeat(200);
+        let pieces = bytes.chunks(40 * request.len() + 1).zip([0, 999, 1, 1]);
+        let refused = read_once_each(&shared, pieces).into_iter().map(|(_, refused)| refused);
+        // Behind the third a further receive has found nothing.
+        assert_eq!(refused.collect::<Vec<_>>(), [0, 0, 40, 0]);
     });
 }
 
 #[test]
 fn a_pipeline_that_fills_a_small_socket_gets_a_larger_one_before_it_is_taken_for_a_queue() {
     on_an_executor(|| async {
+        let bytes = set("k", &"v".repeat(1_000)).repeat(400);
+        let pieces = bytes.chunks_exact(40_000).map(|piece| (piece, 300));
+        let reads = read_once_each(&Plan::single().assemble().shared, pieces);
+        assert!(reads.iter().all(|&(_, refused)| refused == 0), "{reads:?}");
+    });
+}
+
+#[test]
+fn who_sends_one_long_request_at_a_time_is_never_behind() {
+    on_an_executor(|| async {
+        let request = set("k", &"v".repeat(40_000));
+        let pieces = [(&request[..], 0), (&request, 1_000)].into_iter();
+        let reads = read_once_each(&Plan::single().assemble().shared, pieces);
+        assert_eq!(reads, [(Next::Readable, 0); 2]);
+    });
+}
+
+#[test]
+fn a_pipeline_that_was_received_at_once_is_not_refused_behind_a_stall() {
+    on_an_executor(|| async {
         let shared = Plan::single().assemble().shared;
-        shared.state.borrow_mut().facts.shed_after = Nanos(1_000);
+        shared.state.borrow_mut().facts.shed_after = Nanos(1_000_000_000);
         let (id, mut far) = open_by_hand(&shared);
         let stream = shared.state.borrow().clients.get(id).expect("it is open").stream();
+        let bytes = set("key", "value").repeat(1_500);
+        far.write_all(&bytes).expect("written");
+        wait_until("it has arrived", || stream.unread_bytes() == bytes.len());
+        assert_eq!(shared.read_client(id), Next::Resumed);
+        wait_until("what was taken is answered", || {
+            let mut state = shared.state.borrow_mut();
+            state.turn(&mut FollowUps::default());
+            state.clients.get(id).is_some_and(|client| client.in_flight() == 0)
+        });
+        // The clock is not read again while the core is busy.
         shared.state.borrow_mut().begin_input();
-        for _ in 0..10 {
-            let bytes = set("k", &"v".repeat(40_000));
-            far.write_all(&bytes).expect("written");
-            wait_until("it has arrived", || stream.unread_bytes() == bytes.len());
-            shared.state.borrow_mut().now.monotonic.0 += 300;
-            shared.read_client(id);
-        }
-        assert_eq!(shared.state.borrow().counters.late_commands, 0);
+        shared.state.borrow_mut().now.monotonic.0 += 1_000_000_000;
+        shared.read_client(id);
+        let state = shared.state.borrow();
+        assert_eq!((state.session_counters.commands, state.counters.late_commands), (1_500, 0));
     });
 }
 
@@ -219,8 +256,16 @@ fn is_shed_for_its_replies(takes_them: bool) -> bool {
         let (id, mut far) = open_by_hand(&shared);
         let stream = shared.state.borrow().clients.get(id).expect("it is open").stream();
         stream.widen(1 << 20);
-        far.write_all(&[set("k", &"v".repeat(4_000)), get("k").repeat(30_000)].concat())
-            .expect("written");
+        far.write_all(&set("k", &"v".repeat(4_000))).expect("written");
+        // The turns below are too few for an election.
+        wait_until("it is answered", || {
+            let mut state = shared.state.borrow_mut();
+            state.read_client(id);
+            state.turn(&mut FollowUps::default());
+            state.session_counters.commands > 0
+                && state.clients.get(id).is_some_and(|client| client.in_flight() == 0)
+        });
+        far.write_all(&get("k").repeat(30_000)).expect("written");
         far.set_nonblocking(true).expect("a socket");
         let began = shared.state.borrow().now.monotonic;
         let mut turns = 0..;
