@@ -248,8 +248,8 @@ fn who_is_shed_has_much_more_refused_at_once_than_others_are_served() {
 }
 
 /// A connection asks for far more bytes than the core sends at once, and takes what is sent or
-/// not. Returns whether it is refused after it has waited for that for longer than `shed_after`.
-fn is_shed_for_its_replies(takes_them: bool) -> bool {
+/// not, for so many `steps`. Returns whether it is refused, with a `shed_after` of fifty.
+fn is_shed_for_its_replies(takes_them: bool, steps: usize) -> bool {
     const STEP: Nanos = Nanos(1_000_000);
     let test = move || async move {
         let shared = Plan::single().assemble().shared;
@@ -287,7 +287,7 @@ fn is_shed_for_its_replies(takes_them: bool) -> bool {
         });
         (0..5).for_each(|_| turn(takes_them));
         shared.state.borrow_mut().facts.shed_after = Nanos(50 * STEP.0);
-        (0..100).for_each(|_| turn(takes_them));
+        (0..steps).for_each(|_| turn(takes_them));
         (0..20).for_each(|_| turn(true));
         shared.state.borrow().counters.late_commands > 0
     };
@@ -297,8 +297,9 @@ fn is_shed_for_its_replies(takes_them: bool) -> bool {
 
 #[test]
 fn who_waits_for_the_core_to_send_is_behind_and_who_takes_no_replies_is_not() {
-    assert!(is_shed_for_its_replies(true));
-    assert!(!is_shed_for_its_replies(false));
+    assert!(is_shed_for_its_replies(true, 100));
+    // Who is shed is served for half of the time.
+    assert_eq!([100, 150].map(|steps| is_shed_for_its_replies(false, steps)), [false; 2]);
 }
 
 #[test]
