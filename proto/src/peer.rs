@@ -23,6 +23,7 @@
 
 use std::fmt;
 
+pub use checksum::add_to_sum;
 use prost::Message as _;
 
 use crate::limits::CORES_MAX;
@@ -633,20 +634,6 @@ pub fn parse_frame_header(bytes: &[u8]) -> Result<Parsed<FrameHeader>, PeerError
         }
         None => Parsed::Incomplete { needed: FRAME_HEADER_BYTES },
     })
-}
-
-/// The check sum of a payload, given that of what comes before `bytes`; zero if nothing does.
-pub fn add_to_sum(sum: u32, bytes: &[u8]) -> u32 {
-    // The one library takes down to half of the other's time where a processor has AVX-512, but
-    // longer on one without it, and for fewer bytes (ADR 80).
-    #[cfg(target_arch = "x86_64")]
-    if bytes.len() >= 2 << 10 && is_x86_feature_detected!("avx512vl") {
-        use crc_fast::{CrcAlgorithm::Crc32Iscsi, Digest};
-        let mut digest = Digest::new_with_init_state(Crc32Iscsi, u64::from(!sum));
-        digest.update(bytes);
-        return digest.finalize() as u32;
-    }
-    crc32c::crc32c_append(sum, bytes)
 }
 
 /// The payload of the frame at the start of `bytes`.

@@ -86,15 +86,7 @@ pub struct LogIdentity {
 /// The checksum of a frame: the CRC32C of what is `checked`, as if that followed bytes whose sum is
 /// the frame's `length`.
 fn checksum_of(length: u32, checked: &[u8]) -> u32 {
-    // Which library is faster goes by the processor and the length (ADR 80).
-    #[cfg(target_arch = "x86_64")]
-    if checked.len() >= 2 << 10 && is_x86_feature_detected!("avx512vl") {
-        use crc_fast::{CrcAlgorithm::Crc32Iscsi, Digest};
-        let mut digest = Digest::new_with_init_state(Crc32Iscsi, u64::from(!length));
-        digest.update(checked);
-        return digest.finalize() as u32;
-    }
-    crc32c::crc32c_append(length, checked)
+    checksum::add_to_sum(length, checked)
 }
 
 /// `length` rounded up to whole blocks.
