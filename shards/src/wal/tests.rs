@@ -502,6 +502,23 @@ fn opaque(data: &[u8]) -> impl Iterator<Item = EntryRef<'_>> {
 }
 
 #[test]
+fn entries_that_fill_a_frame_do_not_come_back_without_their_term_and_commit_index() {
+    let mut writer = Writer::resume(IDENTITY, SEGMENT, &Recovered::default());
+    let (mut files, shard, long) = (Files::default(), ShardId(0), vec![0; 1 << 20]);
+    let entry_type = raft::eraftpb::EntryType::EntryNormal;
+    let entries = [(2, &[][..]), (3, &long[..])];
+    let entries = entries.map(|(index, data)| EntryRef { index, term: 2, entry_type, data });
+    let hard_state = HardState { term: 2, vote: 0, commit: 2 };
+    writer.replica(shard, &member());
+    writer.entries(shard, entries.into_iter());
+    writer.hard_state(shard, &hard_state);
+    pump(&mut writer, &mut files, 1);
+    let replica = &files.read().expect("a sound log").replicas[&shard];
+    assert_eq!(replica.entries.last().map(|entry| entry.index), Some(3));
+    assert_eq!(replica.hard_state, hard_state);
+}
+
+#[test]
 fn a_checkpoint_that_fills_a_frame_does_not_end_before_its_vote_and_its_entries() {
     let (shard, other) = (ShardId(0), ShardId(1));
     let hard_state = HardState { term: 5, vote: 12, commit: 1 };

@@ -146,12 +146,16 @@ impl Writer {
 
     /// The open batch: records go here.
     fn open(&mut self, shard: ShardId) -> &mut Vec<u8> {
+        if self.batches.back().is_none_or(|batch| batch.len() >= FRAME_BYTES_MAX) {
+            self.begin_batch();
+        }
+        self.last_batch(shard)
+    }
+
+    /// The same however full it is, for what must become durable with the record before it.
+    fn last_batch(&mut self, shard: ShardId) -> &mut Vec<u8> {
         if !self.starts.contains_key(&shard) {
             self.unplaced.insert(shard);
-        }
-        let is_full = self.batches.back().is_none_or(|batch| batch.len() >= FRAME_BYTES_MAX);
-        if is_full {
-            self.begin_batch();
         }
         let last = self.batches.len() - 1;
         &mut self.batches[last]
@@ -197,9 +201,11 @@ impl Writer {
         record::push_replica(self.open(shard), shard, record);
     }
 
-    /// Adds term, vote and commit index.
+    /// Adds term, vote and commit index, in the frame of the entries that came with them. Members
+    /// change when an entry is applied: who came back with two changes and took neither for
+    /// committed would count a majority that need not overlap with the present one.
     pub fn hard_state(&mut self, shard: ShardId, state: &HardState) {
-        record::push_hard_state(self.open(shard), shard, state);
+        record::push_hard_state(self.last_batch(shard), shard, state);
     }
 
     /// Adds entries, which replace what stands at their indices and after.
@@ -217,9 +223,8 @@ impl Writer {
     ) -> u64 {
         let generation = self.begin(shard, head, false);
         // However full the frame is now: the checkpoint may end in it, and release the former ones.
-        let last = self.batches.len() - 1;
-        record::push_hard_state(&mut self.batches[last], shard, &head.hard_state);
-        record::push_entries(&mut self.batches[last], shard, entries);
+        self.hard_state(shard, &head.hard_state);
+        record::push_entries(self.last_batch(shard), shard, entries);
         generation
     }
 
