@@ -107,9 +107,7 @@ pub struct Client {
     /// What has waited on the socket since it was last queued.
     backlog: Backlog,
     shedding: Shedding,
-    /// Its right to a larger socket, once it has one.
-    widened: Option<Rc<()>>,
-    /// Whether the last read took as much as a socket without that right may hold, and more than
+    /// Whether the last read took as much as a small socket may hold, and more than
     /// one request. For a moment it is empty then, also where a queue stands in the client.
     was_socket_full: bool,
     /// Requests that are not on the socket any more, if there are any.
@@ -184,7 +182,6 @@ impl Client {
             standing: Standing::default(),
             backlog: Backlog::default(),
             shedding: Shedding::default(),
-            widened: None,
             was_socket_full: false,
             held: None,
             is_holding: false,
@@ -513,6 +510,12 @@ impl Client {
         true
     }
 
+    /// What it has received and not used up.
+    #[cfg(test)]
+    pub fn input(&self) -> &Input {
+        &self.input
+    }
+
     fn is_finished(&self) -> bool {
         self.session.is_closing() && self.session.output().is_empty()
     }
@@ -573,12 +576,8 @@ impl Client {
 
     /// Makes the socket larger, unless it is or too many are.
     fn widen(&mut self, laggards: &Laggards) {
-        if self.widened.is_none()
-            && let Some(right) = laggards.widen()
-        {
-            self.widened = Some(right);
+        if self.shedding.widens(laggards) {
             self.stream.widen(SHED_SOCKET_BYTES);
-            self.shedding.note_larger_socket();
         }
     }
 
@@ -625,7 +624,7 @@ impl Client {
 
     fn hold_back(&mut self, lent: &Lent<'_>) {
         let (now, core) = (lent.context.now.monotonic, (lent.patience(), lent.laggards));
-        let is_small = self.widened.is_none();
+        let is_small = self.shedding.has_small_socket();
         let unread = || {
             let bytes = unread_bytes(&self.stream, &self.held);
             let filling_bytes = if is_small { FILLING_BYTES_MIN } else { SHED_FILLING_BYTES_MIN };
@@ -726,7 +725,7 @@ impl Client {
                 self.backlog.shrink(taken_bytes);
                 self.shedding.note_received(taken_bytes, lent.context.now.monotonic);
                 self.was_socket_full = count >= FILLING_BYTES_MIN
-                    && self.widened.is_none()
+                    && self.shedding.has_small_socket()
                     && ended + u64::from(!self.input.is_empty()) > 1;
                 // Where more waits, the others on this core get their turn first.
                 let has_more =

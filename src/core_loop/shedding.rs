@@ -51,12 +51,7 @@ pub struct Laggards {
 }
 
 impl Laggards {
-    /// The right to a larger socket for as long as it is kept, unless too many have it.
-    pub fn widen(&self) -> Option<Rc<()>> {
-        (self.widened_sockets() < WIDENED_MAX).then(|| self.widened.clone())
-    }
-
-    /// How many have that right.
+    /// How many have a larger socket.
     pub fn widened_sockets(&self) -> usize {
         Rc::strong_count(&self.widened) - 1
     }
@@ -71,6 +66,8 @@ impl Laggards {
 pub struct Shedding {
     /// None if it has not been held back since its socket was last empty.
     lag: Option<Box<Lag>>,
+    /// Its place among the [`Laggards`] with a larger socket, once it has one.
+    widened: Option<Rc<()>>,
 }
 
 #[derive(Debug, Default)]
@@ -125,11 +122,24 @@ impl Shedding {
         is_traffic || lag.has_lasted(now, Nanos(patience.with_all.0 / 2))
     }
 
-    /// Its socket was made larger. What then comes out of the client is no queue that grows.
-    pub fn note_larger_socket(&mut self) {
+    /// Whether its socket was not made larger.
+    #[inline]
+    pub fn has_small_socket(&self) -> bool {
+        self.widened.is_none()
+    }
+
+    /// Whether its socket is to be made larger now: not if it is already, or too many are.
+    #[must_use]
+    pub fn widens(&mut self, laggards: &Laggards) -> bool {
+        if self.widened.is_some() || laggards.widened_sockets() >= WIDENED_MAX {
+            return false;
+        }
+        self.widened = Some(laggards.widened.clone());
+        // What comes out of the client then is no queue that grows.
         if let Some(lag) = &mut self.lag {
             lag.sojourn = Sojourn::default();
         }
+        true
     }
 
     /// It has not caught up, but waits for something that is no limit of its core.
@@ -190,6 +200,7 @@ impl Shedding {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core_loop::sojourn::tests::requests;
 
     const WITH_ALL: Patience = Patience { with_all: Nanos(100), with_traffic: Nanos(0) };
 
@@ -237,9 +248,28 @@ mod tests {
     #[test]
     fn so_many_sockets_are_made_larger_and_no_more_until_one_is_closed() {
         let laggards = Laggards::default();
-        let mut rights: Vec<_> = (0..2 * WIDENED_MAX).filter_map(|_| laggards.widen()).collect();
-        assert_eq!(rights.len(), WIDENED_MAX);
-        rights.pop();
-        assert!(laggards.widen().is_some());
+        let mut all: Vec<_> = (0..=WIDENED_MAX).map(|_| Shedding::default()).collect();
+        let widen = |all: &mut [Shedding]| {
+            all.iter_mut().map(|one| usize::from(one.widens(&laggards))).sum::<usize>()
+        };
+        assert_eq!(widen(&mut all), WIDENED_MAX);
+        all.remove(0);
+        assert_eq!(widen(&mut all), 1);
+    }
+
+    #[test]
+    fn waits_on_a_small_socket_do_not_count_once_it_is_larger() {
+        const WITH_TRAFFIC: Patience = Patience { with_all: Nanos(0), with_traffic: Nanos(100) };
+        let full = Unread { bytes: 1, may_be_full: true, kept_bytes: 0 };
+        for is_widened in [false, true] {
+            let (mut shedding, laggards) = (Shedding::default(), Laggards::default());
+            for time in [0, 100] {
+                shedding.note_received(1, Nanos(time));
+                shedding.hold_back(Nanos(time), (WITH_TRAFFIC, &laggards), true, || full);
+                shedding.note_requests(&requests(&[true, false]));
+            }
+            assert!(!is_widened || shedding.widens(&laggards));
+            assert_eq!(shedding.refuses(Nanos(200), WITH_TRAFFIC, || true), !is_widened);
+        }
     }
 }

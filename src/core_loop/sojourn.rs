@@ -133,7 +133,7 @@ impl Sojourn {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use shards::command::{Command, Operation};
     use shards::ids::ShardId;
     use shards::reply::Token;
@@ -150,17 +150,22 @@ mod tests {
     type Kind = (&'static [bool], bool);
     const TRAFFIC: Kind = (&[true, false], true);
 
+    /// Requests that read or not.
+    pub fn requests(reads: &[bool]) -> Vec<Request> {
+        let mut batch = RequestBatch::default();
+        let operation = Operation::GetStart { halvings: 0, peek: false };
+        batch.push(ShardId(0), Token::default(), false, &Command { key: b"k", operation });
+        let mut requests = vec![batch.requests()[0]; reads.len()];
+        requests.iter_mut().zip(reads).for_each(|(request, &reads)| request.is_read = reads);
+        requests
+    }
+
     /// Runs laps of these kinds and lengths. Returns in which of them the connection is first found
     /// overrun and for how long, and whether one was traffic.
     fn run(laps: &[(Kind, u64)]) -> (Option<(usize, u64)>, bool) {
-        let mut batch = RequestBatch::default();
-        let operation = Operation::GetStart { halvings: 0, peek: false };
-        let command = Command { key: b"k", operation };
-        batch.push(ShardId(0), Token::default(), false, &command);
         let (mut sojourn, mut now, mut was_traffic) = (Sojourn::default(), Nanos(0), false);
         for (number, &((reads, has_company), length)) in laps.iter().enumerate() {
-            let mut requests = vec![batch.requests()[0]; reads.len()];
-            requests.iter_mut().zip(reads).for_each(|(request, &reads)| request.is_read = reads);
+            let requests = requests(reads);
             let bytes = length as usize * PACE;
             let unread = Unread { bytes, may_be_full: length >= FULL, kept_bytes: 0 };
             for _ in 0..length {

@@ -801,7 +801,7 @@ fn who_begins_a_request_and_does_not_go_on_is_closed_and_who_is_idle_is_not() {
 fn a_pipeline_may_pause_for_minutes_within_a_short_request_and_not_within_a_long_one() {
     on_an_executor(|| async {
         let shared = Plan::single().assemble().shared;
-        for (sent_bytes, lasts) in [(10, 300..=300), (200_000, 10..=20)] {
+        for (sent_bytes, lasts) in [(10, 300..=300), (40_000, 300..=300), (200_000, 10..=20)] {
             let (id, mut far) = open_by_hand(&shared);
             let request = set("k", &"v".repeat(300_000));
             let stream = shared.state.borrow().clients.get(id).expect("it is open").stream();
@@ -817,6 +817,7 @@ fn a_pipeline_may_pause_for_minutes_within_a_short_request_and_not_within_a_long
             let client = state.clients.get_mut(id).expect("it is open");
             let closed = (0..1_000).find(|seconds| client.check_progress(began + seconds, false));
             assert!(closed.is_some_and(|seconds| lasts.contains(&seconds)), "{closed:?}");
+            assert!(closed < Some(300) || client.input().room_bytes() == 0, "a pause keeps room");
         }
     });
 }

@@ -207,6 +207,12 @@ impl Input {
         self.kept.shrink_to_fit();
     }
 
+    /// How much of that room it has.
+    #[cfg(test)]
+    pub fn room_bytes(&self) -> usize {
+        self.kept.capacity() - self.kept.len()
+    }
+
     fn bytes(&self) -> &[u8] {
         self.kept.get(ROOM_BEFORE_BYTES + self.used..).unwrap_or_default()
     }

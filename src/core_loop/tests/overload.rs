@@ -14,6 +14,7 @@ use shards::ids::Nanos;
 use super::{Plan, expect, get, open_by_hand, open_protected, set, wait_until};
 use crate::core_loop::Shared;
 use crate::core_loop::client::Next;
+use crate::core_loop::shedding::Shedding;
 use crate::core_loop::table::ConnectionId;
 use crate::core_loop::turn::{FollowUps, TURN_REQUESTS_MAX};
 use crate::net::protection::Protection;
@@ -173,8 +174,11 @@ fn read_once_each<'a>(
 fn a_small_socket_that_was_full_does_not_show_that_its_client_has_caught_up() {
     on_an_executor(|| async {
         let shared = Plan::single().assemble().shared;
-        let laggards = || shared.state.borrow().laggards.widen();
-        let _rights: Vec<_> = std::iter::from_fn(laggards).collect();
+        let widened = || {
+            let mut other = Shedding::default();
+            other.widens(&shared.state.borrow().laggards).then_some(other)
+        };
+        let _others: Vec<_> = std::iter::from_fn(widened).collect();
         let request = set("k", &"v".repeat(1_000));
         let bytes = request.repeat(200);
         let pieces = bytes.chunks(40 * request.len() + 1).zip([0, 999, 1, 1]);
