@@ -57,6 +57,18 @@ pub const PARTLY_DONE: &str = "UNKNOWN only a part of the command was carried ou
 /// A read of many keys would make the connection owe more than it may.
 pub const TOO_MUCH: &str = "ERR too much that was not read yet: ask for less at once";
 
+/// How the replies begin on which libraries send a request again by themselves.
+pub const RETRIED_CODES: [&[u8]; 2] = [b"-TRYAGAIN ", b"-CLUSTERDOWN "];
+
+/// Turns such a `reply` to an EXEC with watched keys into one that no library acts on, in the words
+/// that Redis has for an EXEC that it refuses. They would send MULTI to EXEC once more and no
+/// WATCH, and the transaction would overwrite what others have written since (ADR 83).
+pub fn forbid_resending(reply: &mut Vec<u8>) {
+    if RETRIED_CODES.iter().any(|code| reply.starts_with(code)) {
+        reply.splice(1..1, *b"EXECABORT Transaction discarded because of: ");
+    }
+}
+
 /// The error that stands for `status`, its code in front.
 pub fn of_status(status: Status) -> &'static str {
     match status {

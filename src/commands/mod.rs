@@ -391,7 +391,7 @@ impl Execution<'_, '_> {
         }
         match self.context.cluster.ownership(shard) {
             Ownership::Here | Ownership::Unknown => true,
-            Ownership::Elsewhere(_) if self.may_read_here(shard) => true,
+            Ownership::Elsewhere(_) if self.may_read_here(shard) || self.is_watching(slot) => true,
             Ownership::Elsewhere(member) => {
                 self.answer_moved(slot, member);
                 false
@@ -404,6 +404,10 @@ impl Execution<'_, '_> {
         self.only_reads
             && self.connection.replies.read_from() != ReadFrom::Leader
             && self.context.cluster.holds(shard)
+    }
+
+    fn is_watching(&self, slot: u16) -> bool {
+        self.connection.transaction.as_ref().is_some_and(|open| open.is_watching(slot))
     }
 
     fn answer_moved(&mut self, slot: u16, member: Member) {

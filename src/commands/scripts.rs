@@ -158,6 +158,10 @@ pub(super) fn add_program(
     program: Program,
 ) {
     let Some((shard, slot)) = place_of(execution, keys) else { return };
+    // EXEC has seen to that, and knows whether a WATCH keeps the transaction here.
+    if !matches!(program, Program::Transaction { .. }) && is_redirected(execution, shard, slot) {
+        return;
+    }
     let mut keys: Vec<_> = keys.iter().map(|&key| key.into()).collect();
     keys.sort_unstable();
     let connection = &mut *execution.connection;
@@ -198,10 +202,16 @@ pub(super) fn may_be_passed_by(
 
 /// The shard of all keys, or that of none; `None` after an error was answered.
 pub(super) fn shard_of(execution: &mut Execution<'_, '_>, keys: &[&[u8]]) -> Option<ShardId> {
-    place_of(execution, keys).map(|(shard, _)| shard)
+    let (shard, slot) = place_of(execution, keys)?;
+    (!is_redirected(execution, shard, slot)).then_some(shard)
 }
 
-/// The same, with their slot.
+/// Whether the client was told to ask another core.
+fn is_redirected(execution: &mut Execution<'_, '_>, shard: ShardId, slot: Option<u16>) -> bool {
+    slot.is_some_and(|slot| !execution.check_ownership(slot, shard))
+}
+
+/// The shard and the slot of all keys, whoever leads it; `None` after an error was answered.
 fn place_of(execution: &mut Execution<'_, '_>, keys: &[&[u8]]) -> Option<(ShardId, Option<u16>)> {
     let mut slots = keys.iter().map(|key| slot::slot_of(key));
     let Some(slot) = slots.next() else { return Some((ShardId(0), None)) };
@@ -216,6 +226,5 @@ fn place_of(execution: &mut Execution<'_, '_>, keys: &[&[u8]]) -> Option<(ShardI
         execution.error(errors::TOO_MANY_KEYS);
         return None;
     }
-    let shard = execution.context.cluster.shard_of_slot(slot);
-    execution.check_ownership(slot, shard).then_some((shard, Some(slot)))
+    Some((execution.context.cluster.shard_of_slot(slot), Some(slot)))
 }

@@ -75,6 +75,13 @@ impl Transaction {
         self.queued_count += 1;
     }
 
+    /// Whether it watches keys of `slot`. Then that is not redirected, whoever leads: a library
+    /// would send the transaction to the other core, where nothing is watched. A WATCH that has
+    /// failed does not count, since the next attempt has to go where the transaction will.
+    pub(super) fn is_watching(&self, slot: u16) -> bool {
+        self.watched_count > 0 && self.slot == Some(slot)
+    }
+
     /// Whether it would be carried out without a guard that its client has asked for. Who was told
     /// an error may instead have left the connection to a caller with other keys, who watches none.
     fn is_unguarded(&self) -> bool {
@@ -313,7 +320,8 @@ pub(super) fn execute(execution: &mut Execution<'_, '_>, _: Arguments<'_>) {
     }
     let slot = transaction.slot.unwrap_or(0);
     let shard = execution.context.cluster.shard_of_slot(slot);
-    if transaction.slot.is_some() && !execution.check_ownership(slot, shard) {
+    let may_be_moved = transaction.slot.is_some() && !transaction.is_watching(slot);
+    if may_be_moved && !execution.check_ownership(slot, shard) {
         return;
     }
     if is_unguarded || transaction.absent.was_found() {

@@ -13,10 +13,10 @@
 
 use super::Session;
 use super::connection::Connection;
+use crate::commands::errors::RETRIED_CODES;
 
 /// How the name begins that go-redis gives with CLIENT SETINFO.
 const LIBRARY: &str = "go-redis";
-const RETRIED_CODES: [&[u8]; 2] = [b"-TRYAGAIN ", b"-CLUSTERDOWN "];
 
 /// What the next reply of a connection can make its client send again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -137,12 +137,17 @@ impl Connection {
 
     fn begin_script(&mut self, job: Job, now: Nanos, rounds: &mut Rounds, pool: &mut BufferPool) {
         let Some(scripts) = &mut self.scripts else { return };
-        let (shard, sequence) = (job.shard, job.origin.1);
+        let (shard, sequence, is_guarded) = (job.shard, job.origin.1, job.is_guarded());
         if rounds.add(job, now) {
             return scripts.meet(rounds.traffic(shard, now));
         }
         scripts.forget(sequence);
-        self.replies.finish_with(sequence, pool, |out| encode::error(out, TOO_MANY.as_bytes()));
+        let mut refusal = Vec::new();
+        encode::error(&mut refusal, TOO_MANY.as_bytes());
+        if is_guarded {
+            errors::forbid_resending(&mut refusal);
+        }
+        self.replies.finish_with(sequence, pool, |out| out.extend_from_slice(&refusal));
     }
 
     /// Answers the script whose slot has the number `sequence`; with an error, if the connection

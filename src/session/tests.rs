@@ -120,7 +120,12 @@ impl Rig {
 
     /// One whose commands run on a real store.
     pub fn with_store() -> Self {
-        let mut rig = Rig::new(PortKind::AnyCore);
+        Rig::with_store_at(PortKind::AnyCore)
+    }
+
+    /// The same on either port.
+    pub fn with_store_at(port: PortKind) -> Self {
+        let mut rig = Rig::new(port);
         rig.engine.store = Some(fake_engine::store());
         rig
     }

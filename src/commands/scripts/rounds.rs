@@ -169,6 +169,12 @@ pub struct Job {
 }
 
 impl Job {
+    /// Whether it is a transaction that watches keys.
+    pub fn is_guarded(&self) -> bool {
+        let Program::Transaction { expectations, .. } = &self.program else { return false };
+        !expectations.is_empty()
+    }
+
     fn all_keys(&self) -> impl Iterator<Item = &Rc<[u8]>> {
         self.keys.iter().chain(&self.unnamed)
     }
@@ -474,7 +480,10 @@ impl Rounds {
         self.end(job, error_reply(text), Vec::new());
     }
 
-    fn end(&mut self, job: Job, reply: Vec<u8>, calls: Vec<Call>) {
+    fn end(&mut self, job: Job, mut reply: Vec<u8>, calls: Vec<Call>) {
+        if job.is_guarded() {
+            errors::forbid_resending(&mut reply);
+        }
         let bytes = |calls: &[Call]| calls.iter().map(bytes_of).sum::<usize>();
         self.waiting -= 1;
         self.waiting_bytes = self.waiting_bytes - job.request.len() + bytes(&calls);

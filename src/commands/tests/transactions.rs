@@ -3,9 +3,13 @@
 use std::collections::BTreeMap;
 
 use proto::resp::encode;
+use shards::contract::LeaderView;
+use shards::ids::{Nanos, NodeId, ShardId, Term};
 use shards::reply::Status;
 
 use super::dialogue;
+use crate::commands::errors;
+use crate::commands::scripts::rounds::{Job, Program};
 use crate::session::PortKind;
 use crate::session::replies::QUESTIONS_MAX;
 use crate::session::tests::Rig;
@@ -388,6 +392,87 @@ fn a_core_port_redirects_what_it_does_not_lead_before_it_is_queued() {
     dialogue(&mut rig, &[("EXEC", DISCARDED)]);
     assert!(rig.command(&format!("WATCH {moved}")).starts_with("-MOVED"));
     assert!(rig.sent.is_empty());
+}
+
+/// Commands that write `k`: by themselves, and as scripts do.
+const WRITES: [&str; 2] = ["INCR k", "EVAL return(redis.call('INCR',KEYS[1])) 1 k"];
+
+/// The reply to the EXEC behind one queued command.
+fn transact(rig: &mut Rig, command: &str) -> String {
+    dialogue(rig, &[("MULTI", "+OK"), (command, "+QUEUED")]);
+    rig.command("EXEC")
+}
+
+#[test]
+fn a_refused_transaction_that_watches_keys_has_no_error_on_which_libraries_send_it_again() {
+    for command in WRITES {
+        for status in [Status::Overloaded, Status::NoLeader, Status::Superseded] {
+            let (mut rig, text) = (Rig::with_store(), errors::of_status(status));
+            rig.command("WATCH k");
+            rig.fail_with(Some(status));
+            let aborted = format!("-EXECABORT Transaction discarded because of: {text}\r\n");
+            assert_eq!(transact(&mut rig, command), aborted);
+            assert_eq!(transact(&mut rig, command), format!("-{text}\r\n"), "nothing is watched");
+        }
+        let mut rig = Rig::with_store();
+        rig.command("WATCH k");
+        rig.fail_with(Some(Status::LinkLost));
+        assert!(transact(&mut rig, command).starts_with("-UNKNOWN"), "it may have happened");
+    }
+}
+
+#[test]
+fn a_transaction_that_watches_keys_is_not_sent_again_where_too_many_scripts_wait() {
+    let mut rig = Rig::with_store();
+    rig.command("WATCH k");
+    let job = || Job {
+        origin: (0, 0),
+        shard: ShardId(0),
+        request: vec![0; 1 << 20],
+        program: Program::Transaction { count: 0, expectations: Vec::new() },
+        keys: Vec::new(),
+        unnamed: Vec::new(),
+        guessing_runs: 0,
+        version: Default::default(),
+        began: Nanos(0),
+        number: 0,
+    };
+    while rig.scripts.add(job(), Nanos(0)) {}
+    rig.feed(b"MULTI\r\nEVAL return 1 k\r\nEXEC\r\n");
+    let output = text(&rig.output());
+    assert!(output.starts_with("+OK\r\n+QUEUED\r\n-EXECABORT"), "{output}");
+}
+
+#[test]
+fn a_watched_slot_is_not_redirected_before_its_transaction_has_ended() {
+    // A core that leads `k` until it has been asked to watch it.
+    let watching = |failure| {
+        let mut rig = Rig::with_store_at(PortKind::Core);
+        let shard = rig.cluster.shard_of_key(b"k");
+        let lead = |rig: &mut Rig, node| {
+            let known = rig.cluster.leader(shard);
+            let view = LeaderView { term: Term(known.term.0 + 1), leader: Some(node) };
+            rig.cluster.set_leader(shard, view);
+        };
+        let own = rig.cluster.myself().node;
+        lead(&mut rig, own);
+        rig.fail_with(failure);
+        assert!(!rig.command("WATCH k").starts_with("-MOVED"));
+        rig.fail_with(None);
+        lead(&mut rig, NodeId(own.0 % 3 + 1));
+        rig
+    };
+    for command in WRITES {
+        for (between, outcome) in [("GET k", "*1\r\n:1\r\n"), ("INCR k", "*-1\r\n")] {
+            let mut rig = watching(None);
+            assert!(!rig.command(between).starts_with('-'));
+            let others = (0..100).map(|number| format!("GET {number}"));
+            assert!(others.into_iter().any(|other| rig.command(&other).starts_with("-MOVED")));
+            assert_eq!(transact(&mut rig, command), outcome);
+            assert!(rig.command("GET k").starts_with("-MOVED"));
+        }
+    }
+    assert!(watching(Some(Status::NoLeader)).command("WATCH k").starts_with("-MOVED"));
 }
 
 #[test]

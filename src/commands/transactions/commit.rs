@@ -48,6 +48,7 @@ pub(super) fn begin(
     commit.aside.run(&transaction.queued, execution.context);
     commit.progress = Progress {
         calls: commit.aside.take_calls(),
+        is_guarded: transaction.watched_count > 0,
         answer_bytes: commit.aside.reply_bytes(),
         queued_count: transaction.queued_count,
         queued_bytes: transaction.queued.len(),
@@ -91,6 +92,8 @@ pub struct Commit {
 struct Progress {
     sequence: u32,
     is_write: bool,
+    /// Whether it watches keys. Then it has one part.
+    is_guarded: bool,
     unanswered: usize,
     /// What is published when the shards have answered, and whose it is aside.
     calls: Vec<(Token, Call)>,
@@ -224,6 +227,9 @@ impl Commit {
             }
             status if self.parts.len() == 1 => {
                 encode::error(&mut self.progress.failure, errors::of_status(status).as_bytes());
+                if self.progress.is_guarded {
+                    errors::forbid_resending(&mut self.progress.failure);
+                }
             }
             // Each of these commands has this outcome, and the others have theirs. Nobody is told
             // of what may not have happened.
