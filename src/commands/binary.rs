@@ -177,6 +177,16 @@ impl BinarySettings {
         BinarySettings { needs_password, ..BinarySettings::default() }
     }
 
+    /// Whether a request that the parser has refused is a quiet read of a key that cannot be, and
+    /// counts as a miss. A stock client that met a failure there would leave the responses behind
+    /// it on the socket, and take them for those to its next requests.
+    pub fn takes_for_miss(&self, opcode: u8, refusal: memcached::Refusal) -> bool {
+        matches!(refusal, memcached::Refusal::KeyTooLong | memcached::Refusal::KeyMissing)
+            && memcached::is_quiet_read(opcode)
+            && !self.has_said_hello
+            && !self.needs_password
+    }
+
     /// What stands for `now` in responses that say how long their requests were here, if they do.
     pub fn mark(&mut self, now: Nanos) -> Option<NonZeroU16> {
         if !self.features.server_times {

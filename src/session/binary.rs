@@ -92,6 +92,10 @@ impl BinaryState {
                 Ok(ParsedRequest::Refused { echo, refusal, length }) => {
                     self.skip = length;
                     commands += 1;
+                    if self.settings.takes_for_miss(echo.opcode, refusal) {
+                        context.counters.refused += 1;
+                        continue;
+                    }
                     let echo = Echo { mark: self.settings.mark(context.now.monotonic), ..echo };
                     // The limit for strangers is not what this client has to be told of.
                     if self.settings.needs_password && refusal == Refusal::ValueTooLong {

@@ -439,6 +439,10 @@ def binary_memcached_client_works_on_any_core_and_core_ports(cluster):
         assert client.set_multi({f"bm:multi:{n}": str(n) for n in range(50)}) in ([], {})
         found = client.get_multi([f"bm:multi:{n}" for n in range(60)])
         assert found == {f"bm:multi:{n}": str(n) for n in range(50)}, found
+        # It stops reading at a failure, and would take what follows for the next responses.
+        assert client.get_multi(["k" * 251, "bm:multi:1", "bm:multi:2"]) == {
+            "bm:multi:1": "1", "bm:multi:2": "2"}
+        assert client.get("bm:multi:3") == "3"
         statistics = client.stats()
         assert all(statistics.values()), statistics
         client.disconnect_all()

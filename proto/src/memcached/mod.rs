@@ -22,7 +22,7 @@ pub use frame::{
 pub use request::{
     Command, Direction, EncodeError, End, Glance, KEY_BYTES_MAX, Limits, Loudness, NO_CREATE,
     ParsedRequest, Refusal, Request, ReturnKey, SKIPPED_BODY_BYTES_MAX, StoreMode, VALUE_BYTES_MAX,
-    features, glance, packet_bytes_max, parse_request,
+    features, glance, is_quiet_read, packet_bytes_max, parse_request,
 };
 pub use response::{ParsedResponse, Response, parse_response};
 pub use status::{Class, Status};

@@ -351,6 +351,28 @@ pub fn features(list: &[u8]) -> impl Iterator<Item = u16> + '_ {
     list.chunks_exact(2).filter_map(|code| code.try_into().ok().map(u16::from_be_bytes))
 }
 
+/// For each opcode about one key, whether it is that of a quiet read.
+const KEYED_OPCODES: [Option<bool>; 256] = {
+    let (mut all, mut opcode) = ([None; 256], 0);
+    while opcode < all.len() {
+        if let Ok(Shape { kind, loudness }) = shape_of(opcode as u8) {
+            all[opcode] = match kind {
+                Kind::Get(_) | Kind::GetAndTouch(_) => Some(matches!(loudness, Loudness::Quiet)),
+                Kind::Store(_) | Kind::Extend(_) | Kind::Count(_) => Some(false),
+                Kind::Delete | Kind::Touch => Some(false),
+                _ => None,
+            };
+        }
+        opcode += 1;
+    }
+    all
+};
+
+/// Whether a request with this opcode asks for a value, and wants no response to a miss.
+pub fn is_quiet_read(opcode: u8) -> bool {
+    KEYED_OPCODES[usize::from(opcode)] == Some(true)
+}
+
 /// As much of a request about one key as it takes to refuse it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Glance {
@@ -366,26 +388,8 @@ pub struct Glance {
 /// [`parse_request`] finds it to end at the same byte, in more time, and may find it malformed.
 #[inline]
 pub fn glance(bytes: &[u8]) -> Option<Glance> {
-    /// For each opcode about one key, whether it is that of a quiet read.
-    const OPCODES: [Option<bool>; 256] = {
-        let (mut all, mut opcode) = ([None; 256], 0);
-        while opcode < all.len() {
-            if let Ok(Shape { kind, loudness }) = shape_of(opcode as u8) {
-                all[opcode] = match kind {
-                    Kind::Get(_) | Kind::GetAndTouch(_) => {
-                        Some(matches!(loudness, Loudness::Quiet))
-                    }
-                    Kind::Store(_) | Kind::Extend(_) | Kind::Count(_) => Some(false),
-                    Kind::Delete | Kind::Touch => Some(false),
-                    _ => None,
-                };
-            }
-            opcode += 1;
-        }
-        all
-    };
     let header = Header::read(bytes)?;
-    let is_quiet_read = OPCODES[usize::from(header.opcode)]?;
+    let is_quiet_read = KEYED_OPCODES[usize::from(header.opcode)]?;
     let length = header.sections(SKIPPED_BODY_BYTES_MAX).ok()?.packet();
     let is_request = matches!(header.magic, REQUEST_MAGIC | FLEXIBLE_REQUEST_MAGIC);
     (is_request && length <= bytes.len()).then(|| Glance {

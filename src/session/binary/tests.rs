@@ -766,3 +766,18 @@ fn a_flush_does_not_leave_out_shards_that_have_no_leader() {
     harness.ask(Request::new(Command::Flush { expiration: None }, 1));
     assert_eq!(harness.seen.len(), 32);
 }
+
+#[test]
+fn a_quiet_read_of_a_key_that_cannot_be_is_a_miss_unless_the_client_has_said_hello() {
+    for key in [&[b'k'; 251][..], b""] {
+        let mut harness = Harness::new(PortKind::AnyCore);
+        harness.set(b"a", b"A");
+        let many = [quiet(get(key), 1), quiet(get(b"a"), 2), Request::new(Command::Noop, 3)];
+        for answered in [&[2, 3][..], &[1, 2, 3]] {
+            harness.send(&encoded(&many));
+            assert!(harness.responses().iter().map(|answer| &answer.opaque).eq(answered));
+            assert_eq!(harness.ask(Request::new(get(key), 4)).status, Wire::INVALID_ARGUMENTS);
+            harness.ask(Request::new(Command::Hello { agent: b"test", features: b"" }, 5));
+        }
+    }
+}
