@@ -154,6 +154,9 @@ pub struct Connection<W> {
     pub waiting: VecDeque<Flight>,
     /// Since when the first of them waits to be the next, or for a new connection to be made.
     pub waiting_since_ns: u64,
+    /// Writes that follow answered reads, and are not encoded yet because it is clogged. They are
+    /// no more than those reads were, and go before any other request.
+    sequels: VecDeque<Flight>,
     stream: Option<TcpStream>,
     is_stamped: bool,
     encryption: Option<Encryption>,
@@ -177,6 +180,7 @@ impl<W: Wire> Connection<W> {
             dirty: false,
             waiting: VecDeque::new(),
             waiting_since_ns: 0,
+            sequels: VecDeque::new(),
             stream: None,
             is_stamped,
             encryption: None,
@@ -257,7 +261,9 @@ impl<W: Wire> Connection<W> {
         (self.stream, self.encryption) = (None, None);
         self.output.clear();
         self.sent = 0;
-        self.wire.end()
+        let mut flights = self.wire.end();
+        flights.append(&mut self.sequels);
+        flights
     }
 
     /// How many requests are in flight.
@@ -309,6 +315,26 @@ impl<W: Wire> Connection<W> {
     pub fn push(&mut self, flight: Flight, kind: Kind, workload: &Workload, now_ns: u64) {
         self.note_progress(now_ns);
         self.wire.push(flight, kind, workload, now_ns, &mut self.output);
+    }
+
+    /// Takes a write that follows one of its reads, whether it has room or not.
+    pub fn push_sequel(&mut self, flight: Flight, workload: &Workload, now_ns: u64) {
+        self.sequels.push_back(flight);
+        self.encode_sequels(workload, now_ns);
+    }
+
+    /// Encodes as many of those as it can without being clogged: a pipeline of short reads may be
+    /// followed by a gigabyte. To be called when it has ceased to be. True if there were any.
+    pub fn encode_sequels(&mut self, workload: &Workload, now_ns: u64) -> bool {
+        let before = self.sequels.len();
+        while !self.is_clogged()
+            && let Some(flight) = self.sequels.pop_front()
+        {
+            if let Purpose::Operation(kind) = flight.purpose {
+                self.push(flight, kind, workload, now_ns);
+            }
+        }
+        self.sequels.len() < before
     }
 
     /// Takes an encoded request for a purpose of the generator's own.

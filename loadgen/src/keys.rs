@@ -80,7 +80,7 @@ impl FromStr for Distribution {
                 Err(format!("theta must be above 0 and at most {THETA_MAX}"))
             }
             ("hot", &[fraction, share]) => {
-                if fraction <= 0.0 || fraction >= 1.0 {
+                if !(fraction > 0.0 && fraction < 1.0) {
                     Err("the hot part of the keys must lie between 0 and 1".into())
                 } else if !(0.0..=1.0).contains(&share) {
                     Err("the hot part's share of the requests must lie in 0 to 1".into())
@@ -398,6 +398,7 @@ mod tests {
             "hot:0.1",
             "hot:0:0.5",
             "hot:1:0.5",
+            "hot:NaN:0.5",
             "hot:0.1:1.1",
             "hot:0.1:x",
             "uniform:1",

@@ -184,6 +184,8 @@ fn find(
         tell("html: no page was written, since no trial met the goals");
     }
     let paged = outcome.best().map_or(Ok(()), |best| write_page(html, best));
+    // A search that was interrupted before its first result leaves an earlier report as it is.
+    let json = json.filter(|_| !outcome.trials.is_empty());
     all([printed, write_json(json, to_json), paged, outcome.error.clone().map_or(Ok(()), Err)])?;
     Ok(match (outcome.rate, outcome.bounded_by) {
         (Some(_), BoundedBy::Server) => ExitCode::SUCCESS,

@@ -162,8 +162,8 @@ fn settings(out: &mut String, reports: &[Named<'_>]) {
                 setting.pipeline.to_string(),
                 setting.threads.to_string(),
                 match &setting.read_from {
-                    Some(name) => format!("{:.0} % ({name})", setting.read_share * 100.0),
-                    None => format!("{:.0} %", setting.read_share * 100.0),
+                    Some(name) => format!("{} % ({name})", setting.read_percent()),
+                    None => format!("{} %", setting.read_percent()),
                 },
                 format!("{} {}", setting.keys, setting.distribution),
             ],
@@ -458,6 +458,17 @@ mod tests {
         }
         report.finish(&[]);
         report
+    }
+
+    #[test]
+    fn a_load_with_few_writes_is_not_shown_as_one_without() {
+        for (share, percent) in [(0.999, "99.9 %"), (0.004, "0.4 %"), (0.57, "57 %")] {
+            let mut report = report_of(&[1]);
+            report.setting.read_share = share;
+            assert!(report.render().contains(&format!(" {percent} reads")));
+            let html = page(&[Named { name: "run", report: &report }]);
+            assert!(html.contains(&format!("<td>{percent}</td>")), "{percent}");
+        }
     }
 
     /// The lines and the dots of each of the four percentiles in the chart of latencies.

@@ -70,8 +70,10 @@ pub struct Counts {
     pub lost_unknown: u64,
     /// Requests that were due and never sent.
     pub unsent: u64,
-    /// Requests that the warm-up left over and that got no reply. They count nowhere else.
+    /// Requests that the warm-up left over and that got no proper reply. They count nowhere else.
     pub carried_lost: u64,
+    /// The longest that one of them took which was refused, in nanoseconds.
+    pub carried_refused_ns_max: u64,
     /// Requests whose reply was malformed, of the wrong kind, or not the value written.
     pub malformed: u64,
     /// Values whose length is not what this run writes: another run's data.
@@ -132,6 +134,7 @@ impl Counts {
             *sum += part;
         }
         self.lateness_ns_max = self.lateness_ns_max.max(other.lateness_ns_max);
+        self.carried_refused_ns_max = self.carried_refused_ns_max.max(other.carried_refused_ns_max);
         for (code, count) in &other.codes {
             self.add_code(code, *count);
         }
@@ -332,7 +335,8 @@ impl Recorder {
     pub fn failed(&mut self, failure: Failure<'_>, intended_ns: u64) {
         let counts = &mut self.interval.counts;
         if intended_ns < self.belongs_from_ns {
-            counts.carried_lost += u64::from(matches!(failure, Failure::Lost(_)));
+            counts.carried_lost +=
+                u64::from(matches!(failure, Failure::Lost(_) | Failure::Malformed));
             return;
         }
         match failure {
@@ -353,10 +357,19 @@ impl Recorder {
         }
     }
 
+    /// When a request was refused, besides [`Recorder::failed`]. A stall may end with that.
+    #[inline]
+    pub fn refused_at(&mut self, intended_ns: u64, now_ns: u64) {
+        if intended_ns < self.belongs_from_ns {
+            let longest_ns = &mut self.interval.counts.carried_refused_ns_max;
+            *longest_ns = now_ns.saturating_sub(intended_ns).max(*longest_ns);
+        }
+    }
+
     /// A request was sent `lateness_ns` after it was due, by the generator's own fault.
     #[inline]
-    pub fn sent_late(&mut self, lateness_ns: u64) {
-        if lateness_ns >= self.late_from_ns {
+    pub fn sent_late(&mut self, lateness_ns: u64, intended_ns: u64) {
+        if lateness_ns >= self.late_from_ns && intended_ns >= self.belongs_from_ns {
             let counts = &mut self.interval.counts;
             counts.late_sends += 1;
             counts.lateness_ns_sum += lateness_ns;
@@ -415,19 +428,27 @@ mod tests {
         assert_eq!((warmup.counts.reads, warmup.counts.hits), (1, 1));
         recorder.done(Kind::Write, false, 99, 150);
         recorder.failed(Failure::Unsent, 99);
+        recorder.failed(Failure::Malformed, 99);
+        for intended_ns in [99, 100] {
+            recorder.sent_late(2000 - intended_ns, intended_ns);
+            recorder.refused_at(intended_ns, 2 * intended_ns);
+        }
         recorder.done(Kind::Write, false, 100, 150);
         recorder.failed(Failure::Lost(Class::Unknown), 101);
         let measured = recorder.rotate(fresh(), Phase::Drain, 200, 100);
         assert_eq!((measured.carried_done, measured.carried.len()), (1, 1));
         assert_eq!((measured.counts.writes, measured.counts.failed()), (1, 1));
         assert_eq!(measured.writes.max(), 50);
+        let counts = &measured.counts;
+        assert_eq!((counts.late_sends, counts.lateness_ns_max), (1, 1900));
+        assert_eq!((counts.carried_lost, counts.carried_refused_ns_max), (1, 99));
     }
 
     #[test]
     fn a_send_is_late_from_the_limit_on() {
         let fresh = || Box::new(Interval::new(Phase::Measured, 0));
         let mut recorder = Recorder::new(fresh(), 1000);
-        [0, 999, 1000, 5000].into_iter().for_each(|lateness_ns| recorder.sent_late(lateness_ns));
+        [0, 999, 1000, 5000].into_iter().for_each(|lateness_ns| recorder.sent_late(lateness_ns, 0));
         let counts = recorder.rotate(fresh(), Phase::Drain, 1, 0).counts.clone();
         assert_eq!((counts.late_sends, counts.lateness_ns_sum), (2, 6000));
         assert_eq!(counts.lateness_ns_max, 5000);

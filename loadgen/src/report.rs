@@ -120,6 +120,13 @@ pub struct Setting {
     pub seed: u64,
 }
 
+impl Setting {
+    /// The share of reads in percent, to be shown: with up to three decimals.
+    pub fn read_percent(&self) -> f64 {
+        (self.read_share * 1e5).round() / 1e3
+    }
+}
+
 /// Requests that failed, by what is known about them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Errors {
@@ -183,8 +190,9 @@ pub struct ThreadUse {
 }
 
 impl ThreadUse {
-    fn of(summary: &Summary) -> ThreadUse {
-        let measured_ns = summary.measured_ns.max(1) as f64;
+    /// A thread that was measured for less than `measured_ns_min` counts as idle for the rest.
+    fn of(summary: &Summary, measured_ns_min: u64) -> ThreadUse {
+        let measured_ns = summary.measured_ns.max(measured_ns_min).max(1) as f64;
         ThreadUse {
             cpu: summary.cpu.total_ns() as f64 / measured_ns,
             waited: summary.cpu.waited_ns as f64 / measured_ns,
@@ -569,9 +577,10 @@ impl Report {
     /// measured request shows it, however long it lasts.
     fn hidden_stall(&self) -> Option<String> {
         let usual_ns = (2 * self.all.max_ns).max(self.measured_ns / HIDDEN_PARTS);
+        let longest_ns = self.carried_ns_max.max(self.counts.carried_refused_ns_max);
         let fate = match self.counts.carried_lost {
-            0 if self.carried_ns_max <= usual_ns => return None,
-            0 => format!("took up to {}", milliseconds(self.carried_ns_max)),
+            0 if longest_ns <= usual_ns => return None,
+            0 => format!("took up to {}", milliseconds(longest_ns)),
             lost => format!("got no reply ({lost} of them)"),
         };
         Some(format!(
@@ -594,7 +603,11 @@ impl Report {
         let counts = &self.counts;
         let operations = self.done_in_time + self.refused_in_time;
         let per_operation = |ns: u64| ns as f64 / operations.max(1) as f64;
-        let threads: Vec<ThreadUse> = summaries.iter().map(ThreadUse::of).collect();
+        // The few requests of a thread that has ended long before the others limit nothing.
+        let longest_ns = summaries.iter().map(|summary| summary.measured_ns).max().unwrap_or(0);
+        let measured_ns_min = longest_ns.min((MEASURED_S_MIN * 1e9) as u64);
+        let threads: Vec<_> =
+            summaries.iter().map(|summary| ThreadUse::of(summary, measured_ns_min)).collect();
         let due = self.all.count + counts.failed();
         Generator {
             cpu_ns_per_operation: per_operation(summaries.iter().map(|s| s.cpu.total_ns()).sum()),
@@ -822,6 +835,13 @@ mod tests {
             assert_eq!(said, limited, "{:?}", report.warnings);
             assert_eq!(report.generator.threads.len(), 2);
         }
+    }
+
+    #[test]
+    fn a_thread_that_was_busy_for_a_moment_and_then_ended_is_no_bottleneck() {
+        let brief = Summary { measured_ns: 1_000_000, ..summary(1_000_000, 0) };
+        let report = report(&[summary(1000, 0), brief], &second());
+        assert!(!report.generator.is_bottleneck, "{:?}", report.generator);
     }
 
     #[test]

@@ -353,7 +353,7 @@ struct Collector<'a> {
 
 /// What is due when in an open loop.
 enum Due {
-    /// By the shape of the load, up to the end of a trace if one is replayed.
+    /// By the shape of the load, up to the end of a trace or the number that was asked for.
     Shaped { profile: Profile, requests: f64 },
     /// By the times of a trace.
     Recorded { trace: Arc<Trace>, start_ns: u64, speed: f64 },
@@ -363,10 +363,15 @@ impl Due {
     /// What the options make due in a run with these times.
     fn of(options: &Options, times: &Times) -> Option<Due> {
         match (&options.pacing, &options.trace) {
-            (Pacing::Open { shape, .. }, trace) => Some(Due::Shaped {
-                profile: Profile::new(shape, times.start_ns, times.measure_ns),
-                requests: trace.as_ref().map_or(f64::INFINITY, |trace| trace.requests() as f64),
-            }),
+            (Pacing::Open { shape, .. }, trace) => {
+                let profile = Profile::new(shape, times.start_ns, times.measure_ns);
+                let requests = match (trace, options.requests) {
+                    (Some(trace), _) => trace.requests() as f64,
+                    (None, Some(all)) => profile.due_before(times.measure_ns) + all as f64,
+                    (None, None) => f64::INFINITY,
+                };
+                Some(Due::Shaped { profile, requests })
+            }
             (Pacing::Recorded { speed }, Some(trace)) => Some(Due::Recorded {
                 trace: Arc::clone(trace),
                 start_ns: times.start_ns,

@@ -46,6 +46,43 @@ fn every_stage_and_every_row_offers_what_its_rate_says() {
 }
 
 #[test]
+fn no_more_is_offered_than_was_asked_for_however_long_the_last_reply_takes() {
+    let server = Server::new(|arguments| {
+        if !is_probe(arguments) {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        Act::Say(b"$-1\r\n".to_vec())
+    });
+    let shape = "steps:1000,1000@1s".parse().expect("a shape");
+    let report = measure(Options {
+        pacing: Pacing::Open { shape, arrivals: Arrivals::Constant },
+        requests: Some(50),
+        warmup: Duration::from_millis(20),
+        connections: 1,
+        read_share: 1.0,
+        ..options(&server, Mode::Resp)
+    });
+    let rows = report.seconds.iter().filter(|row| row.phase == "measured");
+    let offered: f64 = rows.map(|row| row.offered.unwrap_or(0.0) * (row.end_s - row.start_s)).sum();
+    assert!((offered - 50.0).abs() < 1.0, "{offered}");
+}
+
+#[test]
+fn a_thread_that_ends_in_the_warm_up_has_used_no_measured_time() {
+    let store = Store::default();
+    let server = Server::new(move |arguments| Act::Say(store.reply(arguments)));
+    let shape = "steps:100,100@1s".parse().expect("a shape");
+    let report = measure(Options {
+        pacing: Pacing::Open { shape, arrivals: Arrivals::Constant },
+        requests: Some(2),
+        warmup: Duration::from_secs(1),
+        threads: 2,
+        ..options(&server, Mode::Resp)
+    });
+    assert!(report.generator.busiest_thread < 2.0, "{:?}", report.generator);
+}
+
+#[test]
 fn a_closed_loop_offers_nothing_and_has_no_stages() {
     let store = Store::default();
     let server = Server::new(move |arguments| Act::Say(store.reply(arguments)));

@@ -151,6 +151,31 @@ fn an_output_that_cannot_be_written_costs_no_other() {
 }
 
 #[test]
+fn a_search_that_is_interrupted_while_it_loads_its_keys_leaves_an_older_report() {
+    let (loads, is_loading) = std::sync::mpsc::sync_channel(1);
+    let server = Server::new(move |arguments| match servers::is(arguments, "SET") {
+        true => {
+            let _ = loads.try_send(());
+            Act::Say(b"+OK\r\n".to_vec())
+        }
+        false => Act::Say(b"$-1\r\n".to_vec()),
+    });
+    let folder = Folder::new("interrupted");
+    let (json, address) = (folder.file("search.json"), server.address.to_string());
+    fs::write(&json, "older").expect("a file");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_coracle-loadgen"));
+    command.args(["--addr", &address, "--slo", "p99=5ms", "--prefill", "--keys", "20M"]);
+    let child = command.args(["--json", &json]).stdout(Stdio::piped()).spawn().expect("it runs");
+    let has_begun = is_loading.recv_timeout(Duration::from_secs(60));
+    // SAFETY: a signal to a child that has not been waited for touches no memory.
+    unsafe { libc::kill(child.id() as libc::pid_t, libc::SIGINT) };
+    let output = child.wait_with_output().expect("it ends");
+    assert_eq!((has_begun, output.status.code()), (Ok(()), Some(4)), "{output:?}");
+    assert_eq!(fs::read_to_string(&json).expect("a file"), "older");
+    assert_eq!(fs::read_dir(&folder.0).expect("a folder").count(), 1);
+}
+
+#[test]
 fn a_run_that_cannot_begin_leaves_older_reports_and_nothing_else() {
     let folder = Folder::new("beginnings");
     let (kept, nowhere) = (folder.file("kept.json"), folder.file("no/such/folder.json"));

@@ -126,6 +126,24 @@ fn a_stall_that_catches_a_closed_loop_in_its_warm_up_is_told() {
 }
 
 #[test]
+fn a_stall_of_the_warm_up_that_ends_with_an_error_is_told_too() {
+    let count = AtomicU64::new(0);
+    let server = Server::new(move |_| {
+        if count.fetch_add(1, Ordering::Relaxed) != 5 {
+            return Act::Say(b"$-1\r\n".to_vec());
+        }
+        std::thread::sleep(Duration::from_millis(1_500));
+        Act::Say(b"-CLUSTERDOWN no leader\r\n".to_vec())
+    });
+    let (warmup, duration) = (Duration::from_millis(300), Some(Duration::from_secs(2)));
+    let base = Options { read_share: 1.0, ..options(&server, Mode::Resp) };
+    let report = measure(Options { connections: 1, requests: None, warmup, duration, ..base });
+    let is_told = report.warnings.iter().any(|warning| warning.contains("ended took up to"));
+    let is_shown = report.failed() > 0 || report.all.max_ns > 700_000_000;
+    assert!(is_told || is_shown, "{:?}", report.warnings);
+}
+
+#[test]
 fn a_closed_loop_makes_exactly_the_requests_it_was_asked_for() {
     let store = Arc::new(Store::default());
     let kept = Arc::clone(&store);

@@ -7,7 +7,7 @@
 mod servers;
 
 use std::collections::HashMap;
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -441,14 +441,48 @@ fn a_request_that_is_sent_behind_its_time_counts_from_its_time() {
     assert!(report.generator.late_sends > 0, "{:?}", report.generator);
 }
 
-/// Runs the program with a trace.
+/// The program with a trace.
+fn program(server: &Server, path: &std::path::Path, flags: &[&str]) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_coracle-loadgen"));
+    command.args(["--quiet", "--addr", &server.address.to_string(), "--trace"]);
+    command.arg(path).args(flags);
+    command
+}
+
+/// Runs it.
 fn loadgen(server: &Server, path: &std::path::Path, flags: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_coracle-loadgen"))
-        .args(["--quiet", "--addr", &server.address.to_string(), "--trace"])
-        .arg(path)
-        .args(flags)
-        .output()
-        .expect("the program runs")
+    program(server, path, flags).output().expect("the program runs")
+}
+
+#[test]
+fn fills_behind_a_deep_pipeline_of_misses_are_not_all_in_memory_at_once() {
+    const FILLS: usize = 1_000;
+    const VALUE_BYTES: usize = 256 << 10;
+    let path = std::env::temp_dir().join(format!("loadgen-fills-{}.csv", std::process::id()));
+    let line = |number| format!("0,key{number},{VALUE_BYTES},get,0\n");
+    std::fs::write(&path, (0..FILLS).map(line).collect::<String>()).expect("a file");
+    let (process, statuses) = (Arc::new(AtomicU64::new(0)), Arc::new(Mutex::new(Vec::new())));
+    let (watched, seen) = (Arc::clone(&process), Arc::clone(&statuses));
+    let server = Server::new(move |arguments| {
+        if !servers::is(arguments, "SET") {
+            return Act::Say(b"$-1\r\n".to_vec());
+        }
+        let path = format!("/proc/{}/status", watched.load(Ordering::Relaxed));
+        seen.lock().expect("a lock").push(std::fs::read_to_string(path).unwrap_or_default());
+        Act::Say(b"+OK\r\n".to_vec())
+    });
+    let mut child = program(&server, &path, &["--trace-fill", "-c", "1", "-P", "1000"]);
+    let child = child.stdout(Stdio::piped()).spawn().expect("the program runs");
+    process.store(child.id().into(), Ordering::Relaxed);
+    let output = child.wait_with_output().expect("it ends");
+    std::fs::remove_file(&path).expect("it is there");
+    assert!(output.status.success(), "{output:?}");
+    let statuses = statuses.lock().expect("a lock");
+    assert_eq!(statuses.len(), FILLS);
+    let peak = statuses[FILLS - 1].lines().find_map(|line| line.strip_prefix("VmHWM:"));
+    let peak_kibibytes = peak.and_then(|peak| peak.trim_end_matches("kB").trim().parse().ok());
+    let peak_kibibytes: usize = peak_kibibytes.expect("a number");
+    assert!(peak_kibibytes << 10 < FILLS * VALUE_BYTES / 4, "{peak_kibibytes} KiB");
 }
 
 #[test]

@@ -38,14 +38,14 @@ impl Report {
         writeln!(
             out,
             ", {} connections, pipeline {}, {} thread(s)\n{} keys ({}), values of {} bytes, \
-             {:.0} % reads{}{}, {:.1} s measured\n",
+             {} % reads{}{}, {:.1} s measured\n",
             setting.connections,
             setting.pipeline,
             setting.threads,
             setting.keys,
             setting.distribution,
             setting.value_size,
-            setting.read_share * 100.0,
+            setting.read_percent(),
             setting.read_from.as_ref().map_or(String::new(), |name| format!(" ({name})")),
             if setting.writes == "update" {
                 String::new()

@@ -60,7 +60,7 @@ impl<W: Wire> Worker<W> {
             let is_sent = self.route(flight, now_ns);
             parked += usize::from(!is_sent);
             if is_sent || had_room {
-                self.sink.record.sent_late(flight.own_ns);
+                self.sink.record.sent_late(flight.own_ns, start_ns);
             }
         }
     }
@@ -252,10 +252,10 @@ impl<W: Wire> Worker<W> {
         let (class, code) = (client::Class::NotDone, "REDIRECTS");
         let refusal = Failure::Refused { class, code, text: b"" };
         if flight.redirects >= REDIRECTS_MAX {
-            return self.sink.failed(flight, refusal);
+            return self.sink.refused(flight, refusal, now_ns);
         }
         let Some(endpoint) = find_or_add(&redirect.address, &mut self.endpoints) else {
-            return self.sink.failed(flight, refusal);
+            return self.sink.refused(flight, refusal, now_ns);
         };
         flight.redirects += 1;
         self.sink.record.counts().redirects += 1;

@@ -162,6 +162,10 @@ impl<W: Wire> Worker<W> {
                 Ok(sent) => self.sink.record.counts().bytes_sent += sent,
                 Err(broken) => self.lost(index, &broken, now_ns),
             }
+            if was_clogged && self.connections[index].encode_sequels(&self.sink.workload, now_ns) {
+                self.mark_dirty(index);
+                has_made_room = true;
+            }
             if was_clogged && self.connections[index].has_room(self.pipeline) {
                 self.has_room(index, self.clock.now_ns());
                 has_made_room = true;

@@ -150,7 +150,7 @@ impl<W: Wire> Worker<W> {
             let Some((mut flight, kind)) = self.next_operation(start_ns) else { break };
             let connection = &mut self.connections[index];
             flight.own_ns = connection.lateness_ns(start_ns, now_ns);
-            self.sink.record.sent_late(flight.own_ns);
+            self.sink.record.sent_late(flight.own_ns, start_ns);
             connection.push(flight, kind, &self.sink.workload, now_ns);
             self.mark_dirty(index);
         }
@@ -173,8 +173,7 @@ impl<W: Wire> Worker<W> {
                 self.route(flight, now_ns);
                 continue;
             }
-            let Purpose::Operation(kind) = flight.purpose else { continue };
-            self.connections[index].push(flight, kind, &self.sink.workload, now_ns);
+            self.connections[index].push_sequel(flight, &self.sink.workload, now_ns);
             self.mark_dirty(index);
         }
         self.sink.read_to_write = flights;

@@ -675,7 +675,7 @@ impl<W: Wire> Worker<W> {
         while now_ns >= self.next_rotation_ns {
             self.rotate();
         }
-        if self.phase != Phase::Drain {
+        if self.phase == Phase::Measured {
             self.summary.cpu = CpuTime::of_thread().since(self.cpu_at_measure);
         }
         let open = self.connections.iter().filter(|c| c.state == State::Open).count();

@@ -91,7 +91,7 @@ impl<W: Wire> Worker<W> {
                 self.bind(flight, index, now_ns)
             };
             if sent || had_room {
-                self.sink.record.sent_late(flight.own_ns);
+                self.sink.record.sent_late(flight.own_ns, start_ns);
             }
         }
     }

@@ -99,14 +99,15 @@ impl Sink {
                     RedirectScope::Moved => "MOVED",
                     RedirectScope::Ask => "ASK",
                 };
-                self.failed(flight, Failure::Refused { class: Class::NotDone, code, text: b"" });
+                let refusal = Failure::Refused { class: Class::NotDone, code, text: b"" };
+                self.refused(flight, refusal, now_ns);
             }
             Answer::Refused(refusal) => {
                 // A read changes nothing, so it can only be not done.
                 let class = if kind.is_read() { Class::NotDone } else { refusal.class };
                 let (code, text) = (refusal.code, refusal.text);
                 self.is_leaderless |= code == "CLUSTERDOWN";
-                self.failed(flight, Failure::Refused { class, code, text });
+                self.refused(flight, Failure::Refused { class, code, text }, now_ns);
             }
             _ => self.failed(flight, Failure::Malformed),
         }
@@ -168,6 +169,13 @@ impl Sink {
             _ => self.workload.settle_insert(flight.key),
         }
         false
+    }
+
+    /// An operation was answered with an error.
+    #[inline]
+    pub fn refused(&mut self, flight: Flight, refusal: Failure<'_>, now_ns: u64) {
+        self.record.refused_at(flight.intended_ns, now_ns);
+        self.failed(flight, refusal);
     }
 
     /// A request was in flight on a connection that is over.
