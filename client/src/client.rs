@@ -43,6 +43,8 @@ const MAP_INTERVAL: Duration = Duration::from_millis(100);
 const MAP_REPEATS_MAX: u32 = 4;
 /// Shortest silence after which reads are tried elsewhere, however short the deadline is.
 const SILENCE_MIN: Duration = Duration::from_millis(500);
+/// As good as for ever. `Duration::MAX` would be beyond all instants.
+const WAIT_MAX: Duration = Duration::from_secs(u32::MAX as u64);
 /// Wait before the first repetition; it doubles with each, up to `BACKOFF_MAX`.
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
 /// Longest wait before a repetition.
@@ -159,7 +161,9 @@ impl Client {
     ///
     /// # Errors
     /// If the options contradict each other or no server gives a map in time.
-    pub fn connect(options: Options) -> Result<Client, Error> {
+    pub fn connect(mut options: Options) -> Result<Client, Error> {
+        options.deadline = options.deadline.min(WAIT_MAX);
+        options.connect_timeout = options.connect_timeout.min(WAIT_MAX);
         if options.seeds.is_empty() {
             return Err(Error::Invalid("no servers given".into()));
         }
@@ -378,6 +382,10 @@ impl Client {
     /// Gives every command that can be sent to its link, and sends.
     fn dispatch(&mut self, batch: &mut Batch<'_>, now: Instant) {
         self.route(batch, now);
+        // A lookup may have taken all the time there was.
+        if Instant::now() >= batch.deadline {
+            return;
+        }
         let tokens: Vec<Token> = self.links.keys().copied().collect();
         for token in tokens {
             let Some(link) = self.links.get_mut(&token) else { continue };
@@ -480,7 +488,11 @@ impl Client {
         if self.map_source.as_ref() == Some(&link.address) {
             self.map_repeats = 0;
         }
-        self.server_failed();
+        // One that owed nothing says nothing against its server, which may not even be in use.
+        match link.channel.is_idle() {
+            true => self.map_wanted = true,
+            false => self.server_failed(),
+        }
         Some(link)
     }
 
@@ -853,6 +865,18 @@ mod tests {
         client.give_up(&mut batch, now);
         assert_eq!(stream.read(&mut [0; 64]).expect("an end"), 0);
         assert!(matches!(&batch.outcomes()[..], [Err(error)] if error.class() == Class::NotDone));
+    }
+
+    #[test]
+    fn nothing_is_sent_behind_a_lookup_that_has_outlasted_the_deadline() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let mut client = direct(listener.local_addr().expect("an address").port());
+        client.options.deadline = Duration::from_millis(20);
+        client.look_up = |address| {
+            std::thread::sleep(Duration::from_millis(50));
+            Ok(vec![([127, 0, 0, 1], address.port).into()])
+        };
+        assert_eq!(client.delete(b"k").expect_err("too late").class(), Class::NotDone);
     }
 
     #[test]

@@ -666,3 +666,31 @@ fn a_write_waits_for_a_silent_server_until_the_deadline() {
     let is_unknown = matches!(outcomes[1], Err(Error::DeadlinePassed { class: Class::Unknown }));
     assert!(outcomes[0].is_err() && is_unknown, "{outcomes:?}");
 }
+
+#[test]
+fn a_server_is_not_left_for_closing_an_idle_connection() {
+    let (listener, first) = reserved();
+    let (closes, has_closed) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            read_request(&mut BufReader::new(&stream));
+            stream.write_all(b"$5\r\nfirst\r\n").expect("sent");
+            drop(stream);
+            let _ = closes.send(());
+        }
+    });
+    let mut client = direct(vec![first, serve(|_| bulk("second"))]);
+    for _ in 0..2 {
+        assert_eq!(found(client.pipeline(&[Command::Get { key: b"k" }])), ["first"]);
+        has_closed.recv_timeout(Duration::from_secs(60)).expect("it closes");
+    }
+}
+
+#[test]
+fn the_longest_duration_is_a_deadline_that_never_comes() {
+    let (deadline, connect_timeout) = (Duration::MAX, Duration::MAX);
+    let options = Options::new(vec![lead(vec![], |_| bulk("value"))]);
+    let options = Options { deadline, connect_timeout, ..options };
+    let mut client = Client::connect(options).expect("a client");
+    assert_eq!(found(client.pipeline(&[Command::Get { key: b"k" }])), ["value"]);
+}
