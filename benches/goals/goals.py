@@ -71,16 +71,20 @@ class Goal:
 
     def outcome(self, figure, bound, rounds):
         keeps, median = RELATIONS[self.relation], statistics.median(figure.values)
-        # What is written is on the side of the bound that the figure is on.
-        decimals = self.decimals
-        while keeps(round(median, decimals), bound) != keeps(median, bound):
-            decimals += 1
+
+        def written(value):
+            """On the side of the bound that the value is on."""
+            decimals = self.decimals
+            while keeps(round(value, decimals), bound) != keeps(value, bound):
+                decimals += 1
+            return number(value, decimals)
+
         flaws = [f", {figure.failed:,} failed"] if figure.failed else []
         if rounds < ROUNDS_MIN:
             flaws.append(", too few rounds")
         holds = keeps(median, bound) and not flaws
-        text = number(median, decimals) + "".join(flaws)
-        low, high = (number(end, self.decimals) for end in figure.spread())
+        text = written(median) + "".join(flaws)
+        low, high = map(written, figure.spread())
         spread = f" ({low} – {high})" if low != high else ""
         return holds, (text if holds else f"**{text}**") + spread
 

@@ -33,6 +33,7 @@ class Verdicts(unittest.TestCase):
 
     def test_a_near_miss_is_not_rounded_onto_its_bound(self):
         self.assertEqual(outcome([1.1996], "≥", 1.2), (False, "**1.1996**"))
+        self.assertEqual(outcome([1.1996, 2, 3], "≥", 1.2), (True, "2.00 (1.1996 – 3.00)"))
 
     def test_no_goal_holds_with_failed_requests_or_in_too_few_rounds(self):
         self.assertEqual(outcome([2], "≥", 1, failed=3), (False, "**2.00, 3 failed**"))
