@@ -7,7 +7,8 @@
 //! taken off for clocks that run at different speeds.
 //!
 //! It holds no longer than its term. Once the leader has asked another to take over, the election
-//! ignores what followers have heard, so that the lease is forgone for the rest of the term.
+//! ignores what followers have heard, so that the lease is forgone for the rest of the term. If the
+//! other never does take over, the leader [ends that term](Lease::is_missed) by another handover.
 //! raft-rs' own lease is not used: it counts ticks, and a paused process counts none.
 //!
 //! What this file does not do: it says nothing of what has been applied. The caller lets a read
@@ -18,6 +19,9 @@ use crate::ids::{Nanos, Term};
 
 /// Ticks without reads after which a lease is no longer renewed: idle shards ask nobody.
 const IDLE_TICKS: u32 = 20;
+/// Ticks after which a term without a lease is ended for the sake of reads (5 s). Writes wait
+/// during each attempt, so those must be rare.
+const FORGONE_TICKS_MAX: u32 = 100;
 
 /// See the module's description.
 #[derive(Debug)]
@@ -26,6 +30,8 @@ pub struct Lease {
     duration: Nanos,
     held: Option<(Term, Nanos)>,
     forgone: Option<Term>,
+    /// Ticks since it was last given up.
+    forgone_ticks: u32,
     /// Ticks since a read asked for it.
     idle_ticks: u32,
 }
@@ -39,6 +45,7 @@ impl Lease {
             duration: Nanos(ticks * config.tick.0 / 10 * 9),
             held: None,
             forgone: None,
+            forgone_ticks: 0,
             idle_ticks: IDLE_TICKS,
         }
     }
@@ -46,6 +53,7 @@ impl Lease {
     /// Counts a tick.
     pub fn tick(&mut self) {
         self.idle_ticks = self.idle_ticks.saturating_add(1);
+        self.forgone_ticks = self.forgone_ticks.saturating_add(1);
     }
 
     /// Takes the proof that this replica led in `term` when the clock said `asked_at`.
@@ -84,5 +92,14 @@ impl Lease {
     pub fn forgo(&mut self, term: Term) {
         self.held = None;
         self.forgone = Some(term);
+        self.forgone_ticks = 0;
+    }
+
+    /// Whether reads have long done without it, and only another term than this can bring it back.
+    pub fn is_missed(&self, term: Term) -> bool {
+        self.forgone == Some(term)
+            && self.mode == ReadMode::Lease
+            && self.idle_ticks < IDLE_TICKS
+            && self.forgone_ticks >= FORGONE_TICKS_MAX
     }
 }

@@ -2,9 +2,11 @@
 
 use history::register::Input;
 use shards::contract::{ReadMode, Role};
+use shards::ids::NodeId;
 
 use crate::options::{MILLI, Options};
 use crate::scenarios::{Scenario, Stage, at, hold, quiet, set};
+use crate::world::Loss;
 
 fn settled() -> Result<Stage, String> {
     Stage::settled(Options { reads: ReadMode::Lease, ..quiet() })
@@ -84,4 +86,29 @@ fn a_handover_that_never_came_about_leaves_the_leader_its_lease() {
     assert_eq!(stage.pass_until(50 * MILLI, has_lease), Ok(true));
     assert_eq!(term(&stage), before);
     stage.judge().expect("no violation");
+}
+
+#[test]
+fn reads_get_a_lease_again_where_a_successor_dies_when_it_is_told_to_take_over() {
+    let cases = [(ReadMode::Lease, true), (ReadMode::Lease, false), (ReadMode::Quorum, true)];
+    for (reads, is_read) in cases {
+        let mut stage = Stage::settled(Options { reads, ..quiet() }).expect("no violation");
+        let term = |stage: &Stage| stage.status(1).map(|status| status.leader.term);
+        let before = term(&stage);
+        stage.block(&[1], &[2]);
+        stage.transfer(1, 2);
+        stage.pass(10 * MILLI).expect("no violation");
+        stage.world.crash(NodeId(2), Loss::Everything);
+        for round in 0..100 {
+            if is_read {
+                stage.ask_anew(1, Input::Get);
+            }
+            stage.pass(100 * MILLI).expect("no violation");
+            assert!(round > 40 || term(&stage) == before && !has_lease(&stage), "round {round}");
+        }
+        let is_wanted = is_read && reads == ReadMode::Lease;
+        assert!(stage.leads(1));
+        assert_eq!((has_lease(&stage), term(&stage) > before), (is_wanted, is_wanted));
+        stage.judge().expect("no violation");
+    }
 }

@@ -26,6 +26,7 @@ mod follower_reads;
 mod forwarding;
 mod installation;
 mod laggards;
+mod lanes;
 mod leases;
 mod network;
 mod options;

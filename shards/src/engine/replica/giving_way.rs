@@ -78,7 +78,7 @@ impl Replica {
         }
         let fit: Vec<u64> = self
             .successors(avoid)
-            .filter(|&id| self.applies_in_time(id) && self.is_as_well_linked(id, courier.outbox))
+            .filter(|&id| self.is_fit_to_lead(id, courier))
             .filter(|&id| courier.delay.is_outdone_by(self.follower_delays.of(id)))
             .collect();
         let Some(&first) = fit.first() else { return false };
@@ -155,6 +155,26 @@ mod tests {
             replica.note_departure(&message);
         }
         assert!(!replica.lease.holds(term, Nanos(1)));
+    }
+
+    #[test]
+    fn a_term_without_a_lease_is_not_ended_while_a_member_catches_up_nor_twice_in_a_row() {
+        let mut replica = leader_of([Arrears::None; 2]);
+        let (term, last) = (Term(replica.raw.raft.term), replica.raw.raft.raft_log.last_index());
+        replica.lease = Lease::new(&CoreConfig { reads: ReadMode::Lease, ..config() });
+        replica.lease.forgo(term);
+        (0..1_000).for_each(|_| replica.lease.tick());
+        replica.lease.holds(term, Nanos(1));
+        for (matched, successor) in [(0, None), (last, Some(id(2).0)), (last, None)] {
+            let progress = replica.raw.raft.mut_prs().get_mut(id(3).0).expect("a member");
+            progress.matched = matched;
+            progress.become_snapshot(last);
+            if matched == last {
+                progress.become_replicate();
+            }
+            with_courier(|courier| replica.tick_preference(&[], false, courier));
+            assert_eq!(replica.raw.raft.lead_transferee.take(), successor);
+        }
     }
 
     #[test]

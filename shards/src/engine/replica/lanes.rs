@@ -19,8 +19,7 @@
 //!
 //! Under steady load something is always under way, and short entries would follow a long one for
 //! good. So when many have, the next waits for a gap, and what gathers meanwhile may be longer
-//! than a short message is. Where rounds of reads follow each other without a pause there may be
-//! none: raft-rs lets a message go for each answer to one.
+//! than a short message is.
 //!
 //! In place of what is not sent, a message without entries follows the last one that was. The
 //! follower's answer tells how far it has come, should one have been lost.
@@ -46,8 +45,7 @@ const WINDOW_LONG_MESSAGES: usize = 64;
 /// Messages on their way to a follower to whom long ones are. They fill the window if they consist
 /// of short entries, which raft-rs copies each time it begins anew.
 const INFLIGHT_LONG_MESSAGES_MAX: usize = 8;
-/// Short messages behind a long one, after which a gap is waited for. A heartbeat may let the next
-/// one go before there is one: then that is tried again after twice as many.
+/// Short messages behind a long one, after which a gap is waited for.
 const FOLLOWING_MESSAGES_MIN: u32 = 64;
 /// Ticks after which a message without an answer is taken for lost, whatever may have happened (20
 /// s). On a slow link it may as well wait for those of other shards.
@@ -93,9 +91,14 @@ struct Span {
 }
 
 impl Span {
+    /// Whether nothing more is sent before all has arrived that is under way.
+    fn awaits_gap(&self) -> bool {
+        self.following >= FOLLOWING_MESSAGES_MIN
+    }
+
     /// How many messages may be on their way.
     fn inflight_messages_max(&self) -> usize {
-        match self.following >= FOLLOWING_MESSAGES_MIN && self.following.is_power_of_two() {
+        match self.awaits_gap() {
             true => 1,
             false => INFLIGHT_LONG_MESSAGES_MAX,
         }
@@ -117,7 +120,10 @@ impl Span {
             append.entries.clear();
             (append.index, append.log_term) = (self.last, self.last_term);
         }
-        let bytes_max = long_bytes_min.saturating_mul(WINDOW_LONG_MESSAGES);
+        // raft-rs lets a message go for each answer to a heartbeat or a round of reads, however few
+        // it may have under way.
+        let window_messages = if self.awaits_gap() { 0 } else { WINDOW_LONG_MESSAGES };
+        let bytes_max = long_bytes_min.saturating_mul(window_messages);
         let mut under_way: usize = self.pieces.iter().map(|(_, bytes)| bytes).sum();
         let (mut piece, mut count, before) = (0, 0, under_way);
         for entry in &append.entries {
@@ -377,14 +383,19 @@ mod tests {
     fn short_messages_that_leave_no_gap_are_made_to_wait_for_one() {
         let messages = &mut LongMessages::default();
         send(messages, append(1, 1, 1), LONG, 0);
-        let mut limits = Vec::new();
-        for index in 2..=129 {
+        for index in 2..=65 {
             messages.changed.clear();
-            assert_eq!(send(messages, append(1, index, index), 9, index - 2).0, Lane::Bulk);
-            limits.extend(messages.changed.pop().map(|to| messages.inflight_messages_max(to)));
+            let sent = send(messages, append(1, index, index), 9, index - 2);
+            assert_eq!(sent, (Lane::Bulk, index - 1, vec![index]));
         }
-        assert_eq!(limits, [1, INFLIGHT_LONG_MESSAGES_MAX, 1], "the first time it was in vain");
-        assert_eq!(send(messages, append(1, 130, 133), LONG / 2, 129).0, Lane::Turn);
+        assert_eq!((messages.changed.pop(), messages.inflight_messages_max(2)), (Some(2), 1));
+        for index in 66..=69 {
+            let let_go = send(messages, append(1, index, index), 9, 64);
+            assert_eq!(let_go, (Lane::Bulk, 65, vec![]));
+        }
+        assert!(messages.acknowledge(2, 65), "there is room for what was dropped");
+        let gathered = send(messages, append(1, 66, 69), LONG / 2, 65);
+        assert_eq!(gathered, (Lane::Turn, 65, vec![66, 67, 68, 69]));
         assert_eq!(messages.inflight_messages_max(2), INFLIGHT_MESSAGES_MAX);
     }
 

@@ -171,14 +171,14 @@ impl Replica {
             }
             return;
         }
-        let is_leaving = self.bridge(avoid, courier) || self.give_way(avoid, courier);
+        let is_leaving = self.bridge(avoid, courier)
+            || self.give_way(avoid, courier)
+            || self.end_term_without_lease(avoid, courier);
         if is_leaving || self.rank == 0 || avoid.contains(&self.nodes[0]) {
             self.stable_ticks = 0;
             return;
         }
-        let is_fit =
-            |&id: &u64| self.applies_in_time(id) && self.is_as_well_linked(id, courier.outbox);
-        match self.caught_up_voter(self.nodes[0]).filter(is_fit) {
+        match self.caught_up_voter(self.nodes[0]).filter(|&id| self.is_fit_to_lead(id, courier)) {
             None => self.stable_ticks = 0,
             Some(preferred) => {
                 // Delays are noisy: neither a good moment decides, nor a bad one.
@@ -194,6 +194,34 @@ impl Replica {
                 }
             }
         }
+    }
+
+    /// Hands over where a successor was told to take over and has not, so that reads get a lease
+    /// again. Returns whether it does.
+    fn end_term_without_lease(&mut self, avoid: &[NodeId], courier: &Courier<'_>) -> bool {
+        let term = Term(self.raw.raft.term);
+        if !self.lease.is_missed(term) {
+            return false;
+        }
+        // Another leader would begin a snapshot anew, and has kept less of the log.
+        let catches_up = |id: u64| id != self.me.0 && self.is_heard(id) && !self.keeps_up(id);
+        if self.raw.raft.prs().iter().any(|(&id, _)| catches_up(id)) {
+            return false;
+        }
+        let is_fit = |&id: &u64| {
+            self.is_fit_to_lead(id, courier)
+                && courier.delay.is_matched_by(self.follower_delays.of(id))
+        };
+        let Some(successor) = self.successors(avoid).find(is_fit) else { return false };
+        // The wait begins anew also if this one is never told.
+        self.lease.forgo(term);
+        self.hand_over(successor);
+        true
+    }
+
+    /// Whether a voter would serve at once, and reach all whom this replica reaches.
+    pub(super) fn is_fit_to_lead(&self, id: u64, courier: &Courier<'_>) -> bool {
+        self.applies_in_time(id) && self.is_as_well_linked(id, courier.outbox)
     }
 
     /// The other voters that could lead at once, by rank.
