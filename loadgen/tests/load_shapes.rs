@@ -75,11 +75,12 @@ fn a_thread_that_ends_in_the_warm_up_has_used_no_measured_time() {
     let report = measure(Options {
         pacing: Pacing::Open { shape, arrivals: Arrivals::Constant },
         requests: Some(2),
-        warmup: Duration::from_secs(1),
+        warmup: Duration::from_secs(3),
         threads: 2,
         ..options(&server, Mode::Resp)
     });
-    assert!(report.generator.busiest_thread < 2.0, "{:?}", report.generator);
+    // Both requests are those of the first thread's connections.
+    assert_eq!(report.generator.threads[1], Default::default());
 }
 
 #[test]
