@@ -518,24 +518,44 @@ fn entries_that_fill_a_frame_do_not_come_back_without_their_term_and_commit_inde
     assert_eq!(replica.hard_state, hard_state);
 }
 
-#[test]
-fn a_checkpoint_that_fills_a_frame_does_not_end_before_its_vote_and_its_entries() {
-    let (shard, other) = (ShardId(0), ShardId(1));
-    let hard_state = HardState { term: 5, vote: 12, commit: 1 };
-    let head = CheckpointHead {
+/// That of a replica which has applied nothing, and has voted.
+fn head() -> CheckpointHead {
+    CheckpointHead {
         id: ReplicaId(11),
         formation: formation(),
         applied: crate::raft_log::FORMATION,
         conf_state: ConfState { voters: vec![11, 12, 13], ..ConfState::default() },
-        hard_state: hard_state.clone(),
+        hard_state: HardState { term: 5, vote: 12, commit: 1 },
         is_damaged: false,
-    };
+    }
+}
+
+#[test]
+fn a_whole_replacement_that_fills_a_frame_comes_back_whole_or_not_at_all() {
+    let (shard, other, head) = (ShardId(0), ShardId(1), head());
+    let store = crate::store::Store::new(crate::store::StoreSettings::of(&config()));
+    for left_bytes in (0..400).step_by(10) {
+        let mut writer = Writer::resume(IDENTITY, SEGMENT, &Recovered::default());
+        let mut files = Files::default();
+        writer.replica(other, &member());
+        writer.entries(other, opaque(&vec![0; (1 << 20) - left_bytes]));
+        writer.replace(shard, &head, |out| store.snapshot(out));
+        pump(&mut writer, &mut files, 1);
+        let recovered = files.read().expect("a sound log");
+        let replica = recovered.replicas.get(&shard);
+        assert!(replica.is_none_or(|one| one.hard_state == head.hard_state), "{left_bytes}");
+    }
+}
+
+#[test]
+fn a_checkpoint_that_fills_a_frame_does_not_end_before_its_vote_and_its_entries() {
+    let (shard, other, head) = (ShardId(0), ShardId(1), head());
     let store = crate::store::Store::new(crate::store::StoreSettings::of(&config()));
     for left_bytes in (0..400).step_by(10) {
         let mut writer = Writer::resume(IDENTITY, SEGMENT, &Recovered::default());
         let mut files = Files::default();
         writer.replica(shard, &member());
-        writer.hard_state(shard, &hard_state);
+        writer.hard_state(shard, &head.hard_state);
         writer.entries(shard, opaque(b"acknowledged"));
         pump(&mut writer, &mut files, 1);
         writer.replica(other, &member());

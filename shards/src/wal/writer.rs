@@ -308,7 +308,7 @@ impl Writer {
         fill: impl FnOnce(&mut Vec<u8>),
     ) {
         let generation = self.begin_replacement(shard, head);
-        let batch = self.open(shard);
+        let batch = self.last_batch(shard);
         record::push_checkpoint_chunk(batch, shard, generation, fill);
         record::push_checkpoint_end(batch, shard, generation);
         record::push_hard_state(batch, shard, &head.hard_state);
