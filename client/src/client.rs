@@ -488,8 +488,9 @@ impl Client {
         if self.map_source.as_ref() == Some(&link.address) {
             self.map_repeats = 0;
         }
-        // One that owed nothing says nothing against its server, which may not even be in use.
-        match link.channel.is_idle() {
+        // One that was made and owed nothing says nothing against its server, which may not even be
+        // in use.
+        match link.channel.is_idle() && link.connect_deadline().is_none() {
             true => self.map_wanted = true,
             false => self.server_failed(),
         }
@@ -877,6 +878,20 @@ mod tests {
             Ok(vec![([127, 0, 0, 1], address.port).into()])
         };
         assert_eq!(client.delete(b"k").expect_err("too late").class(), Class::NotDone);
+    }
+
+    #[test]
+    fn a_server_that_cannot_be_reached_is_left_also_where_nothing_was_sent_to_it() {
+        let mut client = direct(1);
+        client.options.seeds.push(Address { host: "other".into(), port: 1 });
+        client.look_up = |address| Ok(vec![([127, 0, 0, 1], address.port).into()]);
+        let now = Instant::now();
+        client.dispatch(&mut Batch::new(&[GET], now), now);
+        let mut next = Batch::new(&[], now + Duration::from_secs(60));
+        while !client.links.is_empty() && Instant::now() < next.deadline {
+            client.turn(&mut next, Duration::from_millis(10)).expect("a turn");
+        }
+        assert_eq!(client.seed_turn, 1);
     }
 
     #[test]

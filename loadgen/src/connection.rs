@@ -261,9 +261,12 @@ impl<W: Wire> Connection<W> {
         (self.stream, self.encryption) = (None, None);
         self.output.clear();
         self.sent = 0;
-        let mut flights = self.wire.end();
-        flights.append(&mut self.sequels);
-        flights
+        self.wire.end()
+    }
+
+    /// Takes out the writes that were to follow its reads, and of which nothing was sent.
+    pub fn take_sequels(&mut self) -> VecDeque<Flight> {
+        std::mem::take(&mut self.sequels)
     }
 
     /// How many requests are in flight.

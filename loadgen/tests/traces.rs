@@ -486,6 +486,26 @@ fn fills_behind_a_deep_pipeline_of_misses_are_not_all_in_memory_at_once() {
 }
 
 #[test]
+fn fills_that_wait_on_a_connection_when_it_is_lost_are_not_done() {
+    let line = |number| Line {
+        time_s: 0.0,
+        key: format!("key{number}"),
+        size: 1 << 20,
+        operation: "get",
+        ttl_s: 0,
+    };
+    let lines: Vec<_> = (0..100).map(line).collect();
+    let server = Server::new(|arguments| match servers::is(arguments, "SET") {
+        true => Act::Close,
+        false => Act::Say(b"$-1\r\n".to_vec()),
+    });
+    let base = Options { misses: Misses::Fill, ..replaying(&server, Mode::Resp, &lines) };
+    let report = measure(Options { connections: 1, pipeline: Some(100), ..base });
+    assert_eq!((report.reads.count, report.failed()), (100, 100));
+    assert!(report.errors.not_done > report.errors.unknown, "{:?}", report.errors);
+}
+
+#[test]
 fn the_report_names_the_trace_in_text_json_and_page() {
     let folder = std::env::temp_dir().join(format!("loadgen-traces-{}", std::process::id()));
     std::fs::create_dir_all(&folder).expect("a folder");
