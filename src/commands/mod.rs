@@ -7,7 +7,7 @@
 //! On the any-core port every key is served. On a core port, keys whose leader is known to be
 //! elsewhere get MOVED, keys of several slots get CROSSSLOT, and a shard without a known leader is
 //! left to the engine, where the request waits for the next one. After READONLY, reads of what the
-//! core follows are served as well.
+//! core follows are served as well, and so is a slot of which the connection watches keys.
 
 mod aside;
 pub mod authentication;

@@ -47,11 +47,12 @@ fn listen(
     topic: Topic,
     word: &'static str,
 ) {
+    // Who is told an error gives the connection back to its pool, where it must not listen.
+    if !arguments.from(1).iter().all(|name| execution.check_name(name)) {
+        return;
+    }
     let id = execution.connection.id();
     for name in arguments.from(1).iter() {
-        if !execution.check_name(name) {
-            break;
-        }
         if !execution.context.pubsub.listeners.add(id, topic, name) {
             execution.error(TOO_MANY);
             break;

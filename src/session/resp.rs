@@ -161,7 +161,12 @@ impl RespState {
                 }
                 Ok(Parsed::TooLarge { consumed: length, reason }) => {
                     consumed += length;
-                    answer_too_large(connection, reason, argument_bytes_max, context);
+                    context.counters.refused += 1;
+                    if self.settings.next_command == NextCommand::RunSilently {
+                        self.settings.next_command = NextCommand::Run;
+                    } else if self.settings.reply_mode == ReplyMode::On {
+                        answer_too_large(connection, reason, argument_bytes_max, context);
+                    }
                     transactions::note_refusal(connection, &self.settings);
                 }
                 Err(error) => {
@@ -218,7 +223,6 @@ fn answer_too_large(
             proto::limits::REQUEST_BYTES_MAX
         ),
     };
-    context.counters.refused += 1;
     connection.replies.answer(context.buffers, |out| encode::error(out, text.as_bytes()));
 }
 

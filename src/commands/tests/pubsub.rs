@@ -251,3 +251,11 @@ fn a_message_is_not_kept_back_for_a_publication_under_way() {
     assert!(text(rig.session.output()).contains("message"));
     assert!(!rig.session.may_output_wait(Durability::Memory));
 }
+
+#[test]
+fn a_name_that_is_too_long_lets_no_other_of_its_command_be_listened_to() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    let long = [b'x'; crate::pubsub::NAME_BYTES_MAX + 1];
+    assert!(rig.request(&[b"SUBSCRIBE", b"a", &long, b"b"]).starts_with("-ERR a channel"));
+    assert_eq!(rig.command("GET k"), "$-1\r\n");
+}

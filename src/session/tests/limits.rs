@@ -282,3 +282,23 @@ fn a_late_message_is_refused_like_a_late_command() {
     rig.session.set_refusing(false);
     assert_eq!(rig.command("PUBLISH channel message"), ":0\r\n");
 }
+
+#[test]
+fn who_wants_no_reply_gets_none_to_a_request_that_is_too_large() {
+    for (before, behind, expected) in [
+        ("CLIENT REPLY OFF", "CLIENT REPLY ON\r\nPING", "+OK\r\n+PONG\r\n"),
+        ("CLIENT REPLY SKIP", "PING", "+PONG\r\n"),
+        (
+            "CLIENT REPLY OFF\r\nMULTI\r\nINCR n",
+            "EXEC\r\nCLIENT REPLY ON\r\nGET n",
+            "+OK\r\n$-1\r\n",
+        ),
+    ] {
+        let mut rig = Rig::new(PortKind::AnyCore);
+        rig.facts.value_bytes_max = 100_000;
+        let mut input = format!("{before}\r\n").into_bytes();
+        encode::request(&mut input, &[b"SET", b"k", &vec![b'v'; 100_001]]);
+        input.extend_from_slice(format!("{behind}\r\n").as_bytes());
+        assert_eq!(String::from_utf8_lossy(&rig.exchange(&input)), expected);
+    }
+}
