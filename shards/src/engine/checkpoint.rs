@@ -96,14 +96,17 @@ impl Core {
             if left_bytes == 0 || !writer.takes_chunks(under_way.shard, under_way.generation) {
                 return;
             }
-            self.add_chunk(under_way, left_bytes);
+            if !self.add_chunk(under_way, left_bytes) {
+                return;
+            }
         }
     }
 
-    fn add_chunk(&mut self, under_way: CheckpointUnderWay, bytes_max: usize) {
+    /// Returns whether the turn has time for another.
+    fn add_chunk(&mut self, under_way: CheckpointUnderWay, bytes_max: usize) -> bool {
         let CheckpointUnderWay { shard, generation, purpose, store_bytes, .. } = under_way;
-        let Some(writer) = self.journal.writer() else { return };
-        let mut progress = SnapshotProgress::Abandoned;
+        let Some(writer) = self.journal.writer() else { return false };
+        let (mut progress, mut bytes) = (SnapshotProgress::Abandoned, 0);
         let mut hard_state = HardState::default();
         if let Some(Some(Home { member: Member::Replica(replica), .. })) =
             self.homes.get_mut(usize::from(shard.0))
@@ -111,12 +114,14 @@ impl Core {
             writer.checkpoint_chunk(shard, generation, |out| {
                 // A frame that grows record by record is copied at each doubling.
                 out.reserve(bytes_max.min(store_bytes as usize) + CHUNK_EXCESS_BYTES);
+                let start = out.len();
                 progress = replica.snapshot_chunk(purpose, out, bytes_max);
+                bytes = out.len() - start;
             });
             hard_state = replica.log().hard_state();
         }
         match progress {
-            SnapshotProgress::More => return,
+            SnapshotProgress::More => return !progress.was_sparse(bytes, bytes_max),
             SnapshotProgress::Done if purpose == SnapshotUse::Installation => {
                 writer.end_replacement(shard, generation, &hard_state);
                 self.mark_dirty(shard);
@@ -125,6 +130,7 @@ impl Core {
             SnapshotProgress::Abandoned => writer.abandon_checkpoint(shard, generation),
         }
         self.journal.checkpoints.pop_front();
+        true
     }
 }
 
@@ -148,10 +154,11 @@ mod tests {
     use super::*;
     use crate::command::{Command, Expiry, Operation, SetCondition};
     use crate::contract::{CoreConfig, DiskOperation, Finding, Input, Now, Outputs};
-    use crate::ids::{NodeId, ReplicaId, ShardId};
+    use crate::ids::{Eviction, Index, NodeId, ReplicaId, ShardId, Version};
     use crate::placement::Placement;
     use crate::reply::{Status, Token};
     use crate::request::RequestBatch;
+    use crate::store::Answer;
     use crate::wal::tests::config;
 
     const SEGMENT_BYTES: u64 = 1 << 20;
@@ -345,6 +352,35 @@ mod tests {
             alone.write(0);
         }
         assert!(alone.log_bytes() <= 10 * SEGMENT_BYTES, "{} bytes", alone.log_bytes());
+    }
+
+    #[test]
+    fn a_checkpoint_that_only_passes_over_entries_goes_on_with_the_next_write() {
+        let placement = Placement::new(vec![NodeId(1)], 1).expect("a layout");
+        let (shard_bytes_max, segment_bytes) = (32 << 20, 64 << 20);
+        let config = CoreConfig { placement, shard_bytes_max, segment_bytes, ..config() };
+        let mut alone = Alone::with(CoreConfig { eviction: Eviction::Sieve, ..config });
+        while !alone.core.leads(ShardId(0)) {
+            alone.write(0);
+        }
+        let write = |alone: &mut Alone, keys: std::ops::Range<u64>, round: u64| {
+            let replica = alone.core.replica_mut(ShardId(0)).expect("a replica");
+            for key in keys {
+                let operation = Operation::Increment { delta: 1 };
+                let command = Command { key: &key.to_le_bytes(), operation };
+                let version = Version::new(1, Index(round << 20 | key), 0);
+                replica.store_mut().apply(version, &command, Answer::Unwanted);
+            }
+        };
+        write(&mut alone, 0..100_000, 1);
+        alone.install(0);
+        write(&mut alone, 1..100_000, 2);
+        alone.writes.clear();
+        while alone.core.journal.is_installing() {
+            alone.write(0);
+        }
+        let short = alone.writes.iter().filter(|&&bytes| bytes < 64 << 10);
+        assert!(short.count() >= 4, "{:?}", alone.writes);
     }
 
     #[test]

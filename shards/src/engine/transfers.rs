@@ -286,7 +286,8 @@ impl Transfers {
                 let Some(frame) = outbox.frame(transfer.address, Lane::Bulk) else { break };
                 bytes.clear();
                 bytes.append(&mut transfer.opening);
-                match read(transfer.shard, &mut bytes, CHUNK_BYTES) {
+                let progress = read(transfer.shard, &mut bytes, CHUNK_BYTES);
+                match progress {
                     SnapshotProgress::More => {}
                     SnapshotProgress::Done => transfer.is_read = true,
                     SnapshotProgress::Abandoned => {
@@ -307,6 +308,12 @@ impl Transfers {
                     bytes: &bytes,
                 });
                 transfer.window.send(end, now);
+                if progress.was_sparse(bytes.len(), CHUNK_BYTES) {
+                    // It moves, although there may be nothing to acknowledge.
+                    transfer.idle_ticks = 0;
+                    self.has_to_pump = true;
+                    break;
+                }
             }
             true
         });
@@ -652,6 +659,25 @@ mod tests {
             assert_eq!(sender.tick(), []);
         }
         assert_eq!(digest_of(receiver.finish_some().pop()), Some(store.digest()));
+    }
+
+    #[test]
+    fn a_walk_that_only_passes_over_entries_goes_on_in_the_next_turn() {
+        let here = Address { node: NodeId(1), ..SENDER };
+        let mut outbox = Outbox::new(here, 1, config().placement, 64 << 10);
+        outbox.link_up(SENDER, 1);
+        let mut transfers = Transfers::new(7);
+        transfers.start(ShardId(0), ReplicaId(1), SENDER, Vec::new(), vec![1], 1 << 30);
+        let mut pieces = 0;
+        let last = 2 * STALL_TICKS;
+        for turns in 1..=last {
+            transfers.pump(Nanos(0), &mut outbox, |_, _, _| {
+                pieces += 1;
+                if pieces < last { SnapshotProgress::More } else { SnapshotProgress::Done }
+            });
+            assert_eq!((pieces, transfers.is_due()), (turns, turns < last));
+            assert_eq!(transfers.tick(), [], "it has not stalled");
+        }
     }
 
     #[test]

@@ -169,6 +169,12 @@ impl Replica {
         &self.log
     }
 
+    /// The store, for a test to fill behind the back of the log.
+    #[cfg(test)]
+    pub fn store_mut(&mut self) -> &mut Store {
+        &mut self.store
+    }
+
     /// The store, for inspection.
     pub fn store(&self) -> &Store {
         &self.store

@@ -186,7 +186,7 @@ impl Store {
     /// Bytes that commands have gone through or put together since this replica started. It tells
     /// work, differs between replicas, and is no part of the state.
     pub(crate) fn handled_bytes(&self) -> u64 {
-        self.handled_bytes
+        self.handled_bytes + self.cursor.as_ref().map_or(0, |cursor| cursor.saved_bytes())
     }
 }
 

@@ -7,7 +7,8 @@
 //! used once goes soon, wherever the popular entries stand: a scan does not flush them.
 //!
 //! After [`MARKS_TAKEN_MAX`] marks the hand evicts whatever comes next. The algorithm has no such
-//! bound, and where every entry is marked one write would pay for a walk along all of them.
+//! bound, and where every entry is marked one write would pay for a walk along all of them. It is
+//! a bound for each victim, and a long value may evict thousands.
 //!
 //! Invariant: the hand is an entry of the line, or none, and then the next round begins with the
 //! oldest.

@@ -42,6 +42,8 @@ pub(in crate::store) struct Cursor {
     /// Entries that the walk will pass over, with the versions they had at the beginning.
     changed_in_place: HashMap<Address, Version, ahash::RandomState>,
     queue: Queue,
+    /// Bytes of the records that were saved before the walk came to them.
+    saved_bytes: u64,
     /// The entries, once a flush has taken them from the store.
     kept: Option<Entries>,
     checksum: StreamHash,
@@ -61,6 +63,7 @@ impl Cursor {
             // Addresses are nobody's choice, so any seeds do.
             changed_in_place: HashMap::with_hasher(ahash::RandomState::with_seeds(1, 2, 3, 4)),
             queue,
+            saved_bytes: 0,
             kept: None,
             checksum: StreamHash::new(),
             is_ended: false,
@@ -100,10 +103,19 @@ impl Cursor {
             true => (IN_ORDER, Version(0)),
             false => (EARLY, self.version_at_beginning(entries, entries.newer(entry))),
         };
-        self.queue.push(|block| push_record(block, entries, entry, kind, in_front_of));
+        self.queue.push(|block| {
+            let start = block.len();
+            push_record(block, entries, entry, kind, in_front_of);
+            self.saved_bytes += (block.len() - start) as u64;
+        });
         self.queue.push_collection(entries.image(entry));
         entries.set_snapshot(entry, self.number);
         true
+    }
+
+    /// Bytes that commands have had to copy for its sake.
+    pub fn saved_bytes(&self) -> u64 {
+        self.saved_bytes
     }
 
     /// The version that an entry had at the beginning, or zero if it was not there.

@@ -30,6 +30,7 @@
 //! Behind the record of an entry whose collection is in segments come these, all of them.
 
 mod cursor;
+mod linker;
 mod restorer;
 
 pub(super) use cursor::Cursor;
@@ -60,6 +61,9 @@ const END_BYTES: usize = 9;
 /// With more a mark could be mistaken for that of an earlier snapshot with the same number.
 const UNFINISHED_MAX: u8 = SNAPSHOT_MAX - 3;
 
+/// Less than a quarter of what a piece has whose every step of the walk yields a record.
+const SPARSE_BYTES_MAX: usize = 128 << 10;
+
 /// What a record begins with.
 const IN_ORDER: u8 = 1;
 const EARLY: u8 = 2;
@@ -80,6 +84,15 @@ pub enum SnapshotProgress {
     Done,
     /// None is under way: it was abandoned, or begun on a store that another one has replaced.
     Abandoned,
+}
+
+impl SnapshotProgress {
+    /// Whether a piece of so many bytes, of which `bytes_max` were asked for, took much longer than
+    /// they tell: the walk has passed over entries that were saved before. The next may do the
+    /// same, so who bounds a turn by bytes ends it here.
+    pub fn was_sparse(self, bytes: usize, bytes_max: usize) -> bool {
+        self == SnapshotProgress::More && bytes < bytes_max.min(SPARSE_BYTES_MAX)
+    }
 }
 
 /// Why bytes are not a snapshot that can be restored.
@@ -114,9 +127,9 @@ impl Store {
     /// Begins a snapshot of the state as it is now. Says whether it did: there is one at a time.
     ///
     /// From now on an entry that changes before the snapshot has reached it is copied first, so the
-    /// bytes that wait to be read grow with what is written meanwhile, up to the size of the whole
-    /// store; a flush keeps what it removes until the snapshot has ended. A reader in a hurry keeps
-    /// both small.
+    /// bytes that wait to be read grow with what is written, touched or removed meanwhile, up to
+    /// the size of the whole store; a flush keeps what it removes until the snapshot has ended. A
+    /// reader in a hurry keeps both small.
     pub fn begin_snapshot(&mut self) -> bool {
         if self.cursor.is_some() {
             return false;
@@ -146,6 +159,7 @@ impl Store {
     /// Ends the snapshot under way, if there is one.
     pub fn abandon_snapshot(&mut self) {
         if let Some(mut cursor) = self.cursor.take() {
+            self.handled_bytes += cursor.saved_bytes();
             self.retired.add(cursor.kept(), None, None);
         }
     }

@@ -4,10 +4,9 @@
 //! with what has arrived and not with what is announced, and a store comes out only if every entry
 //! that was announced has come, all numbers add up, and the checksum and the digest are right.
 //!
-//! Records that come in order are linked while they arrive. One that came early waits under the
-//! version in front of which it stood; when that one is linked, those that wait for it are linked
-//! first, the last to come first, each with those that wait for it in turn. The table is built at
-//! the end, which who has other things to do can have done in steps.
+//! Records that come in order are [linked](super::linker) while they arrive. The last of those that
+//! came early are linked at the end, and the table is built then, which who has other things to do
+//! can have done in steps.
 
 use super::super::arena::Address;
 use super::super::digest::StreamHash;
@@ -16,6 +15,7 @@ use super::super::order::Order;
 use super::super::policy::ActivePolicy;
 use super::super::table::TableBuilder;
 use super::super::{DEADLINE_MAX, Store, StoreSettings};
+use super::linker::Linker;
 use super::{
     EARLY, END, END_BYTES, ENTRY_FIXED_BYTES, HEADER_BYTES, Header, IN_ORDER, RestoreError,
     SEGMENT, SEGMENT_FIXED_BYTES, STAGED, VISITED, check_opening, half_at, word_at,
@@ -24,7 +24,6 @@ use crate::collections::{Kind, Segment, Segmented};
 use crate::command::{PART_BYTES_MIN, VALUE_BYTES_MAX};
 use crate::defect::{self, Defect};
 use crate::ids::{Millis, Version};
-use std::collections::BTreeMap;
 use std::fmt;
 
 const INCONSISTENT_COUNT: RestoreError =
@@ -115,13 +114,23 @@ impl Restorer {
     /// for about as many keys as are left in `budget`. Returns whether nothing much is left.
     pub fn prepare(&mut self, budget: &mut usize) -> bool {
         let Stage::Ended(building) = &mut self.stage else { return true };
-        let Building { table, store, .. } = &mut **building;
+        let Building { table, store, linker, .. } = &mut **building;
+        if !linker.link_rest(store, budget) {
+            return false;
+        }
         let same_key = |one, other| store.entries.get(one).key() == store.entries.get(other).key();
         while *budget > 0 {
             let Some(keys) = table.build_part(same_key) else { return true };
             *budget = budget.saturating_sub(keys);
         }
         false
+    }
+
+    /// How many entries have their place in the order.
+    #[cfg(test)]
+    pub(in crate::store) fn linked(&self) -> usize {
+        let (Stage::Records(building) | Stage::Ended(building)) = &self.stage else { return 0 };
+        building.store.order.iter(&building.store.entries).count()
     }
 
     /// What has come so far, which is no store to be used.
@@ -311,9 +320,7 @@ struct Building {
     header: Header,
     store: Store,
     entries: u32,
-    /// Entries that came early, under the version in front of which they stood, in the order in
-    /// which they came.
-    early: BTreeMap<Version, Vec<Address>>,
+    linker: Linker,
     hand: Address,
     table: TableBuilder,
     /// The collection whose segments are coming.
@@ -347,7 +354,7 @@ impl Building {
             header,
             store,
             entries: 0,
-            early: BTreeMap::new(),
+            linker: Linker::default(),
             hand: Address::NONE,
             table: TableBuilder::new(entries),
             collection: None,
@@ -410,17 +417,11 @@ impl Building {
             self.hand = address;
         }
         let in_front_of = Version(word_at(fixed, 28));
-        if fixed[0] == EARLY {
-            self.early.entry(in_front_of).or_default().push(address);
-            return Ok(());
+        match fixed[0] {
+            EARLY => self.linker.add_early(&mut self.store, address, in_front_of),
+            _ if in_front_of != Version(0) => return Err(INCONSISTENT_ORDER),
+            _ => self.linker.add_in_order(&mut self.store, address),
         }
-        if in_front_of != Version(0) {
-            return Err(INCONSISTENT_ORDER);
-        }
-        if !self.early.is_empty() {
-            self.link_early(content.version);
-        }
-        self.link(address);
         Ok(())
     }
 
@@ -455,36 +456,15 @@ impl Building {
         self.has_lost_segments |= !is_whole || other.is_some();
     }
 
-    /// Links what came early and stood in front of the entry with this version.
-    fn link_early(&mut self, in_front_of: Version) {
-        // What waits for an entry is linked before the entry: each level of the stack are the
-        // entries that are yet to be linked in front of the last one of the level below.
-        let mut stack = vec![self.early.remove(&in_front_of).unwrap_or_default()];
-        while let Some(level) = stack.last_mut() {
-            let Some(&entry) = level.last() else {
-                stack.pop();
-                if let Some(entry) = stack.last_mut().and_then(Vec::pop) {
-                    self.link(entry);
-                }
-                continue;
-            };
-            let version = self.store.entries.version(entry);
-            stack.push(self.early.remove(&version).unwrap_or_default());
-        }
-    }
-
-    fn link(&mut self, entry: Address) {
-        self.store.order.push_newest(&mut self.store.entries, entry);
-    }
-
     fn finish(mut self, is_damaged: bool) -> Result<(Store, Option<u64>), RestoreError> {
         let Header { entries, bytes, digest, hand, eviction, .. } = self.header;
         self.end_collection();
-        self.link_early(Version(0));
+        let mut unbounded = usize::MAX;
+        self.linker.link_rest(&mut self.store, &mut unbounded);
         if self.has_lost_segments && !is_damaged {
             return Err(INCONSISTENT_SEGMENTS);
         }
-        if !self.early.is_empty() || self.hand.is_some() != (hand != 0) {
+        if !self.linker.is_done() || self.hand.is_some() != (hand != 0) {
             return Err(INCONSISTENT_ORDER);
         }
         let mut store = self.store;

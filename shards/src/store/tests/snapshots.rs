@@ -640,3 +640,76 @@ fn large_values_survive_a_snapshot_in_small_pieces() {
     restored.check();
     assert_eq!(restored.digest(), expected);
 }
+
+/// A store of so many keys whose snapshot has begun, and its digest.
+fn beginning_of(count: usize, eviction: Eviction) -> (Bench, u64) {
+    let mut bench = Bench::new(64 << 20);
+    bench.apply("", policy(eviction));
+    (0..count).for_each(|number| _ = bench.apply_unchecked(&number.to_string(), set(b"value")));
+    let digest = bench.store.digest();
+    assert!(bench.store.begin_snapshot());
+    (bench, digest)
+}
+
+#[test]
+fn neighbours_that_changed_during_a_snapshot_are_linked_a_few_at_a_time() {
+    let ascending = |range: std::ops::Range<usize>| range.collect::<Vec<_>>();
+    let descending = (1..20_000).rev().collect();
+    for changed in [ascending(1..20_000), ascending(1..10_000), descending] {
+        for eviction in [Eviction::Lru, Eviction::Sieve] {
+            let ((mut bench, digest), mut stream) = (beginning_of(20_000, eviction), Vec::new());
+            for number in &changed {
+                bench.apply_unchecked(&number.to_string(), set(b"later"));
+            }
+            while bench.store.snapshot_chunk(&mut stream, 1 << 20) == SnapshotProgress::More {}
+            let (mut restorer, mut linked) = (Restorer::new(settings(1)), 0);
+            let mut check = |restorer: &Restorer| {
+                let before = std::mem::replace(&mut linked, restorer.linked());
+                assert!(linked - before <= 2_000, "{before}, then {linked} with {eviction:?}");
+            };
+            for piece in stream.chunks(16 << 10) {
+                restorer.feed(piece).expect("a snapshot of our own");
+                check(&restorer);
+            }
+            while !restorer.prepare(&mut 2_000) {
+                check(&restorer);
+            }
+            check(&restorer);
+            assert_eq!(restorer.linked(), 20_000, "nothing is left for the last step");
+            assert_eq!(restorer.finish().map(|store| store.digest()), Ok(digest));
+        }
+    }
+}
+
+#[test]
+fn a_piece_says_whether_the_walk_has_only_passed_over_entries() {
+    for (changed, expected) in [(1..1, 0), (1..40_000, 2)] {
+        let (mut bench, _) = beginning_of(40_000, Eviction::Sieve);
+        changed.for_each(|number| _ = bench.apply_unchecked(&number.to_string(), set(b"later")));
+        let (mut progress, mut sparse) = (SnapshotProgress::More, 0);
+        while progress == SnapshotProgress::More {
+            let mut piece = Vec::new();
+            progress = bench.store.snapshot_chunk(&mut piece, 64 << 10);
+            sparse += usize::from(progress.was_sparse(piece.len(), 64 << 10));
+        }
+        assert_eq!(sparse, expected);
+    }
+    let (mut bench, mut piece) = (beginning_of(40_000, Eviction::Lru).0, Vec::new());
+    let progress = bench.store.snapshot_chunk(&mut piece, 64 << 20);
+    assert!(progress == SnapshotProgress::More && !progress.was_sparse(piece.len(), 64 << 20));
+}
+
+#[test]
+fn a_short_command_counts_for_the_value_that_it_copies_for_a_snapshot() {
+    let mut bench = Bench::new(1 << 20);
+    ["a", "b"].iter().for_each(|key| _ = bench.apply(key, set(&[7; 250])));
+    let before = bench.store.handled_bytes();
+    bench.apply("a", DELETE);
+    assert_eq!(bench.store.handled_bytes(), before);
+    assert!(bench.store.begin_snapshot());
+    bench.apply("b", DELETE);
+    let after = bench.store.handled_bytes();
+    assert!(after - before > 250);
+    bench.store.abandon_snapshot();
+    assert_eq!(bench.store.handled_bytes(), after, "the count never goes back");
+}
