@@ -141,7 +141,7 @@ fn share_bytes(beside_bytes: usize, pace: Pace) -> usize {
 
 /// What the log must know of a replica that has no state yet. An outsider that has promised nothing
 /// has a record only to end those of its former life, which would keep their segments for ever.
-fn record_of(home: &Home) -> ReplicaRecord {
+pub(super) fn record_of(home: &Home) -> ReplicaRecord {
     let promised = match &home.member {
         Member::Outsider(outsider) => outsider.promised(),
         Member::Replica(_) => None,
@@ -159,6 +159,7 @@ mod tests {
     use crate::reply::{Status, Token};
     use crate::request::RequestBatch;
     use crate::store::Answer;
+    use crate::wal::Segment;
     use crate::wal::tests::config;
 
     const SEGMENT_BYTES: u64 = 1 << 20;
@@ -352,6 +353,24 @@ mod tests {
             alone.write(0);
         }
         assert!(alone.log_bytes() <= 10 * SEGMENT_BYTES, "{} bytes", alone.log_bytes());
+    }
+
+    #[test]
+    fn a_recovery_that_a_crash_cuts_short_makes_no_member_of_a_node_that_had_nothing() {
+        let (mut core, shard, now) = (Core::new(config()), ShardId(0), Now::default());
+        core.take_recover(shard);
+        core.run_recoveries(now, &mut Outputs::default());
+        assert!(core.epoch(shard).is_some());
+        // As where the frame has no room for more than the beginning.
+        let writer = core.journal.writer().expect("a log");
+        writer.want();
+        let Some(DiskOperation::Write { segment, bytes, .. }) = writer.next_write() else {
+            panic!("nothing is written");
+        };
+        let segments = [Segment { number: segment, created_bytes: 0, bytes: &bytes }];
+        let log = crate::wal::read(config().log, &segments).expect("a sound log");
+        let recovered = log.restore(&config()).expect("a sound log");
+        assert_eq!(recovered.replicas[&shard].formation(), None);
     }
 
     #[test]

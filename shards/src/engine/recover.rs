@@ -17,6 +17,7 @@
 use raft::eraftpb::{ConfState, HardState};
 
 use super::Core;
+use super::checkpoint::record_of;
 use super::frames::Message;
 use super::homes::{Home, Member, send_formation};
 use super::replica::Replica;
@@ -115,6 +116,11 @@ impl Core {
         };
         let mut replica = Replica::resume(&self.config, now, shard, recovered);
         replica.set_clock(clock);
+        // In a log that knows nothing of the shard, the mere beginning of the new replica would
+        // stand for a member of its formation, without its term.
+        if let (Member::Outsider(_), Some(writer)) = (&home.member, self.journal.writer()) {
+            writer.replica(shard, &record_of(home));
+        }
         replica.install_salvaged(&mut self.journal);
         home.id = id;
         home.house(replica);
