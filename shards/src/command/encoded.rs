@@ -14,7 +14,7 @@ pub fn is_encoded_read(encoded: &[u8]) -> bool {
 /// Whether `encoded`, which is an encoded read, may look at much, or answer with many elements.
 #[inline]
 pub(crate) fn is_encoded_question(encoded: &[u8]) -> bool {
-    matches!(encoded.first(), Some(&(ASK | EXAMINE | READ_TRANSACTION)))
+    matches!(encoded.first(), Some(&(ASK | EXAMINE | KEY_COUNT | READ_TRANSACTION)))
 }
 
 /// Whether `encoded`, which is an encoded command, stages a part of a value or publishes its parts.

@@ -249,6 +249,34 @@ fn reads_that_look_at_much_for_a_short_answer_take_several_turns() {
 }
 
 #[test]
+fn counts_of_keys_take_several_turns_while_many_are_due() {
+    let (mut engine, mut now) = lone_leader();
+    let mut turn = |now, command: &dyn Fn(u32, &mut RequestBatch), times| {
+        let (mut batch, mut outputs) = (RequestBatch::default(), Outputs::default());
+        (0..times).for_each(|number| command(number, &mut batch));
+        engine.step(now, Input::Requests(&mut batch), &mut outputs);
+        engine.step(now, Input::EndOfTurn, &mut outputs);
+        outputs.replies.headers.len()
+    };
+    let write = |number: u32, batch: &mut RequestBatch| {
+        let command = Command { key: &number.to_le_bytes(), ..set(b"", Expiry::In(Millis(10))) };
+        batch.push(ShardId(0), Token::default(), false, &command);
+    };
+    let count = |_, batch: &mut RequestBatch| {
+        let command = Command { key: b"", operation: Operation::KeyCount };
+        batch.push(ShardId(0), Token::default(), false, &command);
+    };
+    assert_eq!(turn(now, &write, 5_000), 5_000);
+    assert_eq!(turn(now, &count, 2_000), 2_000);
+    now.monotonic.0 += 20_000_000;
+    now.wall.0 += 20;
+    assert_eq!(turn(now, &write, 1), 1);
+    let at_once = turn(now, &count, 2_000);
+    assert!(at_once < 1_000, "{at_once}");
+    assert_eq!(at_once + (0..10).map(|_| turn(now, &count, 0)).sum::<usize>(), 2_000);
+}
+
+#[test]
 fn reads_of_many_elements_among_writes_take_several_turns() {
     use crate::collections::{Action, Call, Kind, push_element};
     let (mut push, mut all, mut commands) = (Vec::new(), Vec::new(), Vec::new());

@@ -91,6 +91,8 @@ pub(crate) const EVICTED_PER_ENTRY_MAX: usize = 64;
 /// The largest limit of a shard, in bytes: what its addresses reach, less what is lost to pages
 /// that are partly free.
 pub const SHARD_BYTES_MAX: u64 = ARENA_BYTES_MAX / 4 * 3;
+/// As many bytes as take as long to be looked at as a key that is due takes to be counted.
+const DUE_KEY_BYTES: u64 = 16;
 /// The last deadline, in milliseconds of shard time: clients count in signed numbers.
 const DEADLINE_MAX: u64 = i64::MAX as u64;
 
@@ -449,7 +451,9 @@ impl Store {
                 return self.read_together(commands, running);
             }
             Operation::KeyCount => {
-                let number = self.keys() - self.due_keys();
+                let due = self.due_keys();
+                self.handled_bytes += due * DUE_KEY_BYTES;
+                let number = self.keys() - due;
                 return ReadOutcome::Done(Outcome { number, ..Outcome::bare(Status::Ok) });
             }
             _ => return ReadOutcome::Done(Outcome::bare(Status::Invalid)),

@@ -115,7 +115,12 @@ impl Store {
         self.handled_bytes += searched.max(before.abs_diff(after));
         let changed = match changed {
             Ok(changed) => changed,
-            Err(status) => return self.refuse(target, status, OldValue::Drop),
+            Err(status) => {
+                // A pop may have put together all that an answer can have, and leaves as much work
+                // for the next.
+                self.handled_bytes += answer.len() as u64;
+                return self.refuse(target, status, OldValue::Drop);
+            }
         };
         let effect = match changed.becomes {
             Becomes::Same => self.describe(entry),

@@ -398,6 +398,22 @@ fn a_change_of_a_long_collection_counts_for_the_segments_that_it_comes_by() {
     assert!(work_of("list", Kind::List, Action::Insert, &["none", "new"]) > 1_000_000);
 }
 
+#[test]
+fn a_pop_that_is_refused_counts_for_what_it_has_put_together() {
+    let names: Vec<_> = (0..6_000).map(|number| format!("{number:01000}")).collect();
+    let names: Vec<_> = names.iter().map(String::as_str).collect();
+    for (kind, action) in [(Kind::Set, Action::Put), (Kind::List, Action::Push)] {
+        let (mut bench, mut pop) = (Bench::new(64 << 20), Vec::new());
+        for some in names.chunks(500) {
+            bench.apply("key", Operation::Change { call: &call(kind, action, some) });
+        }
+        Call { numbers: [6_000, 0], ..Call::new(kind, Action::Pop) }.encode(&mut pop);
+        let before = bench.store.handled_bytes();
+        assert_eq!(bench.apply("key", Operation::Change { call: &pop }).status, Status::Overflow);
+        assert!(bench.store.handled_bytes() - before > 4 << 20, "{kind:?}");
+    }
+}
+
 /// A store with so many places at one spot, and the call that finds the farthest of them.
 fn crowded(members: usize) -> (Bench, Vec<u8>) {
     let (mut bench, spot) = (Bench::new(256 << 20), Place { longitude: 1.0, latitude: 1.0 });
