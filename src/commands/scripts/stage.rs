@@ -106,7 +106,8 @@ pub struct Stage<'f> {
     pub outcomes: Vec<Status>,
     /// What they search; `None` once a command was to search more than the shard would.
     searches: Option<Searches>,
-    /// Why the job under way fails, if it has looked into something that is not on the copy.
+    /// Why the job under way fails, whatever it makes of the error: it has looked into something
+    /// that is not on the copy, or written too much.
     miss: Option<Failure>,
     /// Whether a key was given a date to expire at.
     has_dates: bool,
@@ -153,7 +154,8 @@ impl<'f> Stage<'f> {
 
     /// A date may have passed when the shard comes to it, and a write behind it would find its key
     /// gone. So such a key is given a span instead, which is not over within the transaction, and
-    /// its date at the end.
+    /// its date at the end. One that has passed here may lie ahead for a shard whose clock is
+    /// behind this node's, so that is told one which has passed for every clock.
     fn repeat_dates(&mut self) {
         let noted = std::mem::take(&mut self.effects);
         let (mut dated, mut endangered, mut dates) =
@@ -176,10 +178,12 @@ impl<'f> Stage<'f> {
             if let Operation::Set { expiry, .. } | Operation::Expire { expiry, .. } =
                 &mut command.operation
                 && let Expiry::At(date) = *expiry
-                && date > stamp
-                && endangered.contains(command.key)
             {
-                *expiry = Expiry::In(Millis(date.0 - stamp.0));
+                if date <= stamp {
+                    *expiry = Expiry::At(Millis(0));
+                } else if endangered.contains(command.key) {
+                    *expiry = Expiry::In(Millis(date.0 - stamp.0));
+                }
             }
             command.encode(&mut self.effects);
         }
@@ -285,7 +289,11 @@ impl<'f> Stage<'f> {
             let reply = self.play_native(native, &job, context).unwrap_or_else(|failure| {
                 error_reply(match &failure {
                     Failure::Error(text) => text,
-                    Failure::TooLarge => errors::TRANSACTION_TOO_LARGE,
+                    Failure::TooLarge => {
+                        // It may fit into a round of its own.
+                        self.miss.get_or_insert(Failure::TooLarge);
+                        errors::TRANSACTION_TOO_LARGE
+                    }
                     Failure::NoImage => errors::NO_IMAGE,
                     Failure::Unread => errors::READS_TOO_MUCH,
                 })

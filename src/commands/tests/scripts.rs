@@ -725,3 +725,35 @@ fn keys_that_a_script_has_made_up_in_lost_runs_take_no_room_from_the_next() {
         assert_eq!(reply, ":7\r\n", "{count} keys");
     }
 }
+
+#[test]
+fn a_date_that_has_passed_for_a_script_has_for_a_shard_whose_clock_is_behind() {
+    for call in ["'PEXPIREAT', 'k', DATE", "'SET', 'k', 41, 'PXAT', DATE"] {
+        let mut rig = Rig::new(PortKind::AnyCore);
+        let call = call.replace("DATE", &rig.now.wall.0.to_string());
+        rig.command("SET k 41");
+        let script = format!("redis.call({call}) return redis.call('INCR', 'k')");
+        rig.feed(format!("EVAL \"{script}\" 1 k\r\n").as_bytes());
+        rig.answer();
+        rig.advance_scripts();
+        rig.now.wall.0 -= 1_000;
+        assert_eq!(rig.exchange(b""), b":1\r\n");
+        dialogue(&mut rig, &[("GET k", "$1 1"), ("PTTL k", ":-1")]);
+    }
+}
+
+#[test]
+fn a_script_that_stores_much_gets_a_round_of_its_own_where_others_have_taken_the_room() {
+    for others in [498, 499] {
+        let mut rig = Rig::with_store();
+        rig.command("RPUSH {k}from 1");
+        let script = "local done = 0 for i = 1, 300 do \
+                      if redis.pcall('SORT', KEYS[1], 'STORE', KEYS[2]) == 1 then done = done + 1 \
+                      end end return done";
+        let keys: String = (0..others).map(|number| format!(" {{k}}{number}")).collect();
+        let first = format!("EVAL \"{script}\" 2 {{k}}from {{k}}to\r\n");
+        let output =
+            rig.exchange(format!("{first}EVAL \"return 7\" {others}{keys}\r\n").as_bytes());
+        assert_eq!(String::from_utf8_lossy(&output), ":300\r\n:7\r\n", "beside {others} keys");
+    }
+}
