@@ -131,6 +131,7 @@ pub(super) fn new_score(
     given: f64,
 ) -> Result<Option<f64>, Status> {
     let score = match current {
+        Some(_) if call.has(Action::ONLY_NEW) => return Ok(None),
         Some(current) if call.has(Action::ADD_SCORE) => current + given,
         _ => given,
     };
@@ -141,8 +142,7 @@ pub(super) fn new_score(
         return Ok((!call.has(Action::ONLY_EXISTING)).then_some(score));
     };
     let order = compare(score, current);
-    let is_forbidden = call.has(Action::ONLY_NEW)
-        || (call.has(Action::ONLY_HIGHER) && order != Ordering::Greater)
+    let is_forbidden = (call.has(Action::ONLY_HIGHER) && order != Ordering::Greater)
         || (call.has(Action::ONLY_LOWER) && order != Ordering::Less);
     Ok((!is_forbidden).then_some(score))
 }

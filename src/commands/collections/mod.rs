@@ -95,8 +95,10 @@ impl Execution<'_, '_> {
             *seed = seed.wrapping_add(1);
             return *seed as i64;
         }
-        let sequence = u64::from(self.connection.replies.next_sequence());
-        (self.context.now.monotonic.0 ^ sequence << 40) as i64
+        // All connections of a turn have the same time.
+        let draws = &mut self.context.scripts.draws;
+        *draws = draws.wrapping_add(1);
+        (self.context.now.monotonic.0 ^ *draws << 40) as i64
     }
 
     /// Answers with members left to chance: `key [count [option]]`, where `option` asks for what

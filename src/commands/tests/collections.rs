@@ -241,3 +241,21 @@ fn fields_are_listed_and_measured_however_long_their_values_are() {
         answers.into_iter().for_each(|(reply, value)| rig.reply(reply, value.as_deref()));
     }
 }
+
+#[test]
+fn transactions_that_come_together_do_not_draw_the_same_member() {
+    let mut rig = Rig::with_store();
+    let members: String = (0..1_000).map(|number| format!(" m{number}")).collect();
+    rig.command(&format!("SADD s{members}"));
+    let output = rig.exchange("MULTI\r\nSRANDMEMBER s\r\nEXEC\r\n".repeat(20).as_bytes());
+    let output = String::from_utf8_lossy(&output);
+    let drawn: std::collections::BTreeSet<_> =
+        output.lines().filter(|line| line.starts_with('m')).collect();
+    assert!(drawn.len() >= 18, "{drawn:?}");
+}
+
+#[test]
+fn a_member_that_is_to_stay_as_it_is_makes_no_sum_that_is_not_a_number() {
+    let mut rig = Rig::with_store();
+    dialogue(&mut rig, &[("ZADD z inf a", ":1"), ("ZADD z NX INCR -inf a", "$-1")]);
+}
