@@ -462,7 +462,8 @@ class Commands:
         count = self.pick([], [b"COUNT", self.pick(b"0", b"1", b"3", b"100", b"-1", b"x")])
         only_ids = self.pick([], [b"JUSTID"])
         claims = self.pick([], [], [b"IDLE", b"1000000"], [b"RETRYCOUNT", b"7"], [b"FORCE"],
-                           [b"LASTID", self.entry_id()], [b"what"])
+                           [b"LASTID", self.entry_id()], [b"what"], [b"RETRYCOUNT", b"-1"],
+                           [b"TIME", b"-1"], [b"IDLE", b"99999999999999"])
         # redis-server takes the last id there can be for `>`.
         wanted = self.pick(b">", b">", *[id for id in ids if len(id) < 30], b"$")
         deliver = [b"XREADGROUP", b"GROUP", group, consumer, *count, *self.pick([], [], [b"NOACK"]),

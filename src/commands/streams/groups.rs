@@ -141,16 +141,20 @@ pub(crate) fn claim(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>)
     let (mut delivery, mut options, mut position) = (Delivery::default(), 0, 5 + ids.len());
     while let Some(option) = arguments.get(position) {
         let value = arguments.get(position + 1);
-        let number = value.and_then(parse_integer).map(|number| number.max(0) as u64);
+        // As in Redis, what is negative or lies before 1970 counts as not given.
+        let number = value.and_then(parse_integer).map(|number| u64::try_from(number).ok());
         position += 2;
         match (number, value.and_then(|id| parse_id(id, 0))) {
             _ if is(option, "FORCE") || is(option, "JUSTID") => {
                 options |= if is(option, "FORCE") { Action::FORCE } else { Action::ONLY_IDS };
                 position -= 1;
             }
-            (Some(ms), _) if is(option, "IDLE") => delivery.at = Some(DeliveredAt::Ago(ms)),
-            (Some(time), _) if is(option, "TIME") => delivery.at = Some(DeliveredAt::Time(time)),
-            (Some(count), _) if is(option, "RETRYCOUNT") => delivery.count = Some(count),
+            (Some(ms), _) if is(option, "IDLE") => {
+                let now_ms = execution.context.now.wall.0;
+                delivery.at = ms.filter(|ms| *ms <= now_ms).map(DeliveredAt::Ago);
+            }
+            (Some(time), _) if is(option, "TIME") => delivery.at = time.map(DeliveredAt::Time),
+            (Some(count), _) if is(option, "RETRYCOUNT") => delivery.count = count,
             (_, Some(id)) if is(option, "LASTID") => delivery.last = Some(id),
             _ if position == 7 => return execution.error(INVALID_ID),
             _ => {

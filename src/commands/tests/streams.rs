@@ -3,6 +3,7 @@
 
 use shards::reply::{Reply, Status};
 use shards::request::ReadFrom;
+use shards::store::Opening;
 
 use crate::session::PortKind;
 use crate::session::tests::Rig;
@@ -195,4 +196,19 @@ fn a_consumer_does_not_look_for_its_groups_in_a_replica_as_it_is() {
     rig.command("XLEN s0");
     let stale = rig.sent.iter().filter(|request| request.read_from == ReadFrom::Stale);
     assert_eq!((rig.sent.len(), stale.count()), (21, 1));
+}
+
+#[test]
+fn a_count_or_a_time_that_cannot_be_counts_as_not_given_to_a_claim() {
+    for option in ["RETRYCOUNT -1", "TIME -1", "IDLE -1", "IDLE 99999999999999"] {
+        let mut rig = Rig::with_store();
+        for command in ["XADD s 1-1 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g a STREAMS s >"]
+        {
+            assert!(!rig.command(command).starts_with('-'));
+        }
+        rig.engine.store.as_mut().expect("a store").begin_entry(Opening::at(rig.now.wall));
+        assert!(rig.command(&format!("XCLAIM s g b 0 1-1 {option}")).contains("1-1"));
+        let pending = rig.command("XPENDING s g - + 1");
+        assert!(pending.ends_with("b\r\n:0\r\n:2\r\n"), "{option}: {pending}");
+    }
 }
