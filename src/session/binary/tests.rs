@@ -781,3 +781,10 @@ fn a_quiet_read_of_a_key_that_cannot_be_is_a_miss_unless_the_client_has_said_hel
         }
     }
 }
+
+#[test]
+fn a_quiet_read_of_a_key_that_cannot_be_is_no_miss_to_who_owes_the_password() {
+    let mut harness = Harness::new(PortKind::AnyCore);
+    harness.facts.passwords = Passwords::parse("secret", false).expect("a password");
+    assert_eq!(harness.ask(quiet(get(&[b'k'; 251]), 1)).status, Wire::INVALID_ARGUMENTS);
+}
