@@ -52,11 +52,12 @@ fn listen(
         return;
     }
     let id = execution.connection.id();
+    if !execution.context.pubsub.listeners.has_room(id, topic, arguments.from(1).iter()) {
+        return execution.error(TOO_MANY);
+    }
     for name in arguments.from(1).iter() {
-        if !execution.context.pubsub.listeners.add(id, topic, name) {
-            execution.error(TOO_MANY);
-            break;
-        }
+        let is_added = execution.context.pubsub.listeners.add(id, topic, name);
+        debug_assert!(is_added, "there was room");
         confirm(execution, topic, word, Some(name));
     }
     note_listening(execution);

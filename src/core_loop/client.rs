@@ -867,7 +867,7 @@ impl Consumer for Parser<'_, '_> {
 /// Serves one connection until it ends.
 pub async fn serve_client(shared: Rc<Shared>, id: ConnectionId, stream: Rc<Stream>) {
     let ticket = shared.handshakes.ticket(Party::Client);
-    loop {
+    let lingers = loop {
         let next = match stream.is_shaking_hands() {
             true => shared.handshakes.step(ticket, || shared.read_client(id)).await,
             false => shared.read_client(id),
@@ -891,12 +891,16 @@ pub async fn serve_client(shared: Rc<Shared>, id: ConnectionId, stream: Rc<Strea
                 .await;
             }
             Next::Pause(span) => sleep(span).await,
-            Next::Linger => {
-                linger(&stream).await;
-                break;
-            }
-            Next::Close => break,
+            Next::Linger => break true,
+            Next::Close => break false,
         }
+    };
+    // Before it lingers: a message would fail to be sent then, and break the connection off.
+    while !shared.stop_listening(id) {
+        yield_now().await;
+    }
+    if lingers {
+        linger(&stream).await;
     }
     shared.remove_client(id);
 }

@@ -504,6 +504,11 @@ impl Shared {
         .await
     }
 
+    /// Ends some subscriptions of a connection. Says whether none is left.
+    fn stop_listening(&self, id: ConnectionId) -> bool {
+        self.state.borrow_mut().pubsub.listeners.leave_some(id.0)
+    }
+
     fn remove_client(&self, id: ConnectionId) {
         self.state.borrow_mut().remove_client(id);
     }

@@ -26,6 +26,8 @@ const TRIED_MAX: usize = 256;
 /// Comparisons of a pattern with a channel that count as another pattern: each character of one may
 /// have to be compared with each of the other.
 const COMPARISONS: usize = 1_024;
+/// Subscriptions of a connection that end at a time. One may have a million.
+const LEFT_MAX: usize = 1_024;
 /// What a subscription takes besides its name, about.
 const OVERHEAD_BYTES: usize = 128;
 
@@ -91,6 +93,18 @@ impl<'a> Message<'a> {
 }
 
 impl Listeners {
+    /// Whether a connection can listen to all of these besides.
+    pub fn has_room<'n>(
+        &self,
+        connection: u32,
+        topic: Topic,
+        names: impl Iterator<Item = &'n [u8]>,
+    ) -> bool {
+        let own = self.connections.get(&connection).map(|own| &own[topic as usize]);
+        let new = names.filter(|name| own.is_none_or(|own| !own.contains(*name)));
+        self.bytes + new.map(|name| name.len() + OVERHEAD_BYTES).sum::<usize>() <= BYTES_MAX
+    }
+
     /// Lets a connection listen to `name`. False if there is no room for more.
     pub fn add(&mut self, connection: u32, topic: Topic, name: &[u8]) -> bool {
         let place = topic as usize;
@@ -130,11 +144,18 @@ impl Listeners {
 
     /// Lets a connection listen to nothing more.
     pub fn leave(&mut self, connection: u32) {
-        for topic in [Topic::Channel, Topic::Pattern, Topic::ShardChannel] {
-            for name in self.names_of(connection, topic) {
-                self.remove(connection, topic, &name);
-            }
-        }
+        while !self.leave_some(connection) {}
+    }
+
+    /// Ends as many of its subscriptions as a turn has time for. Says whether none is left.
+    pub fn leave_some(&mut self, connection: u32) -> bool {
+        let Some(own) = self.connections.get(&connection) else { return true };
+        let topics = [Topic::Channel, Topic::Pattern, Topic::ShardChannel].into_iter();
+        let all =
+            topics.flat_map(|topic| own[topic as usize].iter().map(move |name| (topic, name)));
+        let some: Vec<_> = all.take(LEFT_MAX).map(|(topic, name)| (topic, name.clone())).collect();
+        some.iter().for_each(|(topic, name)| self.remove(connection, *topic, name));
+        !self.connections.contains_key(&connection)
     }
 
     fn forget_if_silent(&mut self, connection: u32) {

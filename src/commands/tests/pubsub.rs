@@ -259,3 +259,15 @@ fn a_name_that_is_too_long_lets_no_other_of_its_command_be_listened_to() {
     assert!(rig.request(&[b"SUBSCRIBE", b"a", &long, b"b"]).starts_with("-ERR a channel"));
     assert_eq!(rig.command("GET k"), "$-1\r\n");
 }
+
+#[test]
+fn a_core_without_room_for_all_names_of_a_command_takes_none() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    let name = |number: u32| [&number.to_le_bytes()[..], &[7; 4_000]].concat();
+    let (listeners, topic) = (&mut rig.pubsub.listeners, crate::pubsub::listeners::Topic::Channel);
+    let last = (1_000..u32::MAX).take_while(|&id| listeners.add(id, topic, &name(id))).last();
+    listeners.leave(last.expect("some have room"));
+    assert!(rig.request(&[b"SUBSCRIBE", &name(1), &name(2)]).starts_with("-TRYAGAIN"));
+    assert_eq!(rig.command("GET k"), "$-1\r\n");
+    assert!(rig.request(&[b"SUBSCRIBE", &name(1)]).contains("subscribe"));
+}

@@ -6,12 +6,13 @@ use proto::notes::Round;
 use shards::ids::{Address, CoreIndex, NodeId};
 
 use super::{Plan, open_by_hand, wait_until};
-use crate::core_loop::client::Next;
+use crate::core_loop::client::{Next, serve_client};
 use crate::core_loop::state::State;
 use crate::core_loop::turn::FollowUps;
-use crate::net::runtime::on_an_executor;
+use crate::net::runtime::{on_an_executor, spawn, yield_now};
 use crate::pubsub::duties::Duty;
 use crate::pubsub::exchange::PROGRESS_INTERVAL;
+use crate::pubsub::listeners::Topic;
 use crate::pubsub::message;
 use crate::scripts::time_limits::TimeLimits;
 
@@ -104,5 +105,35 @@ fn who_has_published_once_is_not_held_back_for_as_long_as_he_asks_for_keys() {
             state.pubsub.exchange.begin(state.now.monotonic, 9 << 20, Vec::new());
         }
         assert_eq!(shared.read_client(id), Next::Readable);
+    });
+}
+
+#[test]
+fn who_has_ended_stops_listening_little_by_little_and_before_he_is_waited_for() {
+    on_an_executor(move || async move {
+        let shared = Plan::single().assemble().shared;
+        let (id, mut far) = open_by_hand(&shared);
+        let listening = || shared.state.borrow().pubsub.listeners.count(id.0)[0];
+        for name in 0..10_000_u32 {
+            let listeners = &mut shared.state.borrow_mut().pubsub.listeners;
+            assert!(listeners.add(id.0, Topic::Channel, &name.to_le_bytes()));
+        }
+        far.write_all(b"QUIT\r\n").expect("sent");
+        wait_until("it has ended", || {
+            let next = shared.read_client(id);
+            let state = &mut *shared.state.borrow_mut();
+            state.turn(&mut FollowUps::default());
+            state.flush_dirty(&mut Vec::new());
+            next == Next::Linger
+        });
+        let stream = shared.state.borrow().clients.get(id).expect("a client").stream();
+        spawn(serve_client(shared.clone(), id, stream));
+        let mut counts = std::collections::BTreeSet::new();
+        for _ in 0..100 {
+            counts.insert(listening());
+            yield_now().await;
+        }
+        assert!(counts.len() >= 10 && counts.contains(&0), "{counts:?}");
+        assert!(shared.state.borrow().clients.get(id).is_some(), "it lingers");
     });
 }
