@@ -13,13 +13,12 @@ use crate::collections::{Call, answer_bytes};
 use crate::command::{Command, Keys, Operation, VALUE_BYTES_MAX};
 use crate::ids::Millis;
 use crate::reply::Status;
-use crate::store::alter::examined_bytes;
 use crate::store::arena::Address;
 use crate::store::{Ahead, Answer, Lookup, Outcome, ReadOutcome, Store};
 use crate::transaction::{self, Answers};
 
 /// Bytes of answers after which a transaction reads no more: four times as many as it may return.
-/// A search of an area counts for its work.
+/// A search of an area counts for its work, and a question about a string for what it looks at.
 const ANSWERED_BYTES_MAX: usize = 4 * VALUE_BYTES_MAX;
 /// As many bytes as take as long to be looked at as a key takes to be found.
 const LOOKUP_BYTES: usize = 256;
@@ -105,7 +104,7 @@ impl Store {
         while let Ok((command, length)) = Command::decode(rest) {
             rest = &rest[length..];
             let lookup = ahead.next_read(self);
-            looked_at += LOOKUP_BYTES + self.bytes_to_examine(lookup, &command);
+            looked_at += LOOKUP_BYTES;
             if !searches.admit(self, &command) {
                 answers.push(&Outcome::bare(Status::Overloaded), Answer::Wanted);
             } else if answered > ANSWERED_BYTES_MAX {
@@ -142,6 +141,7 @@ impl Store {
         // Fields without their values are a short answer, however many segments they are from.
         let passed = match command.operation {
             Operation::Ask { call, .. } if Call::reads_many(call) => self.handled_bytes - before,
+            Operation::Examine { .. } => self.handled_bytes - before,
             _ => 0,
         };
         Some(bytes.max(passed as usize))
@@ -153,14 +153,6 @@ impl Store {
         let mut found =
             Keys::of(encoded).filter_map(|key| self.find_again(ahead.next_read(self), key));
         found.any(|entry| (self.stamp.0 + 1..=running.0).contains(&self.entries.deadline(entry)))
-    }
-
-    /// How much of a string a command may look at without answering with it.
-    #[inline]
-    fn bytes_to_examine(&self, lookup: Lookup, command: &Command<'_>) -> usize {
-        let Operation::Examine { question, .. } = command.operation else { return 0 };
-        let found = self.find_again(lookup, command.key);
-        found.map_or(0, |entry| examined_bytes(question, self.entries.get(entry).value().len()))
     }
 }
 

@@ -9,6 +9,7 @@ use crate::entry::{EntryBuilder, EntryReader};
 use crate::ids::{Index, Millis, Version};
 use crate::reply::{Status, Token};
 use crate::store::{Answer, Opening, ReadOutcome, Store, StoreSettings};
+use crate::strings::{PartQuestion, Sought};
 use crate::transaction::{TRANSACTION_COMMANDS_MAX, answers};
 
 fn encoded(commands: &[Command<'_>]) -> Vec<u8> {
@@ -246,6 +247,20 @@ fn reads_that_are_given_up_as_too_long_count_as_answers() {
     let (_, seen) = transact(&mut store, 2, &[pick; 20]);
     let statuses = [seen[0].status, seen[19].status];
     assert_eq!(statuses, [Status::Overflow, Status::AnswersTooLong]);
+}
+
+#[test]
+fn bits_that_are_counted_count_as_answers() {
+    let value_bytes_max = VALUE_BYTES_MAX as u64;
+    let mut store = Store::new(StoreSettings { value_bytes_max, ..settings(1 << 30) });
+    store.begin_entry(Opening::at(Millis(1)));
+    transact(&mut store, 1, &[command("a", set(&vec![1; VALUE_BYTES_MAX / 2]))]);
+    let question = PartQuestion { sought: Sought::Count, range: [0, -1], is_in_bits: false };
+    let question = question.encode();
+    let count = command("a", Operation::Examine { question: &question, peek: true });
+    let (_, seen) = transact(&mut store, 2, &[count; 12]);
+    let statuses: Vec<_> = seen.iter().map(|seen| seen.status).collect();
+    assert_eq!(statuses, [&[Status::Ok; 9][..], &[Status::AnswersTooLong; 3]].concat());
 }
 
 #[test]
