@@ -13,9 +13,9 @@
 //! A follower has no say in time: whether a key has expired is decided by the applied stamp alone.
 //! The answer tells what time it is for the leader. A read that finds a key due by then, but not by
 //! the stamp, is tried again as entries are applied. The leader is asked for one with such a stamp,
-//! and again with each tick. So a replica shows a key absent only once an entry says so, and every
-//! later question is answered with an index that covers this entry: what one replica has shown
-//! absent, no other shows.
+//! and again with each tick; it tells of that one's commit at once. So a replica shows a key absent
+//! only once an entry says so, and every later question is answered with an index that covers this
+//! entry: what one replica has shown absent, no other shows.
 //!
 //! Reads wait in the order in which they came, so those that were due stand first. A turn that has
 //! answered enough leaves the rest to the next, as a leader's does, but none of those.
@@ -25,7 +25,7 @@
 
 use std::collections::VecDeque;
 
-use super::reads::{BATCH_READS_MAX, ReadBatch};
+use super::reads::{BATCH_READS_MAX, ReadBatch, SpareBatches};
 use super::{Origin, Parcel};
 use crate::defect::{self, Defect};
 use crate::ids::{Index, Millis, Nanos, Term};
@@ -143,6 +143,7 @@ pub struct FollowerReads {
     /// Whose reads were recalled last, unless any read has come since. The writes of a pipeline
     /// would each look at all that wait.
     recalled: Option<u32>,
+    spares: SpareBatches,
 }
 
 impl FollowerReads {
@@ -155,6 +156,7 @@ impl FollowerReads {
             first_attempt,
             latest_attempt: first_attempt,
             recalled: None,
+            spares: SpareBatches::default(),
         }
     }
 
@@ -188,7 +190,7 @@ impl FollowerReads {
     }
 
     fn add(&mut self, place: usize, stage: Stage, age_ticks: u32, parcel: &Parcel<'_>) {
-        let mut batch = ReadBatch::default();
+        let mut batch = self.spares.take();
         batch.push(parcel);
         self.pending.insert(place, Pending::new(stage, age_ticks, batch));
     }
@@ -280,9 +282,13 @@ impl FollowerReads {
         Some(Runnable { batch, running, applied, stage, age_ticks })
     }
 
-    /// Puts confirmed reads back that were taken out last, but for so many that have run.
+    /// Puts the reads back that were taken out last, but for so many that have run. Of those that
+    /// were due none may be left.
     pub fn put_back(&mut self, runnable: Runnable, done: usize) {
         let Runnable { mut batch, stage, age_ticks, .. } = runnable;
+        if done == batch.len() {
+            return self.spares.keep(batch);
+        }
         batch.forget_first(done);
         self.recalled = None;
         self.held_bytes += batch.bytes_len();

@@ -202,6 +202,25 @@ pub struct Due {
     pub batch: ReadBatch,
 }
 
+/// Empty batches that have memory.
+#[derive(Debug, Default)]
+pub(super) struct SpareBatches(Vec<ReadBatch>);
+
+impl SpareBatches {
+    /// One of them, or a new one.
+    pub fn take(&mut self) -> ReadBatch {
+        self.0.pop().unwrap_or_default()
+    }
+
+    /// Keeps a batch's memory, unless that is much or there are enough.
+    pub fn keep(&mut self, mut batch: ReadBatch) {
+        if self.0.len() < SPARES_MAX && batch.bytes.capacity() <= SPARE_BYTES_MAX {
+            batch.clear();
+            self.0.push(batch);
+        }
+    }
+}
+
 /// A round under way.
 #[derive(Debug)]
 struct Round {
@@ -234,7 +253,7 @@ pub struct Reads {
     due: Vec<Due>,
     /// What was applied when they were tried.
     due_at: Index,
-    spares: Vec<ReadBatch>,
+    spares: SpareBatches,
 }
 
 impl Reads {
@@ -248,7 +267,7 @@ impl Reads {
             gathered_bytes: 0,
             due: Vec::new(),
             due_at: Index(0),
-            spares: Vec::new(),
+            spares: SpareBatches::default(),
         }
     }
 
@@ -267,7 +286,7 @@ impl Reads {
         match open {
             Some(pending) => pending.batch.push(parcel),
             None => {
-                let mut batch = self.spares.pop().unwrap_or_default();
+                let mut batch = self.spares.take();
                 batch.push(parcel);
                 let stage = Stage::Gathering;
                 self.pending.push_back(Pending { stage, not_before, barred_by: None, batch });
@@ -400,11 +419,8 @@ impl Reads {
     }
 
     /// Keeps a batch's memory for the next.
-    pub fn recycle(&mut self, mut batch: ReadBatch) {
-        if self.spares.len() < SPARES_MAX && batch.bytes.capacity() <= SPARE_BYTES_MAX {
-            batch.clear();
-            self.spares.push(batch);
-        }
+    pub fn recycle(&mut self, batch: ReadBatch) {
+        self.spares.keep(batch);
     }
 
     /// Sets a read aside until more is applied.
@@ -422,7 +438,7 @@ impl Reads {
                 due.batch.push(parcel);
             }
             _ => {
-                let mut batch = self.spares.pop().unwrap_or_default();
+                let mut batch = self.spares.take();
                 batch.push(parcel);
                 self.due.push(Due { running, stamped_by: None, barred_by, batch });
             }

@@ -166,6 +166,8 @@ pub struct Replica {
     doubtful: Vec<Proposed>,
     proposed_bytes: usize,
     stamp_wanted: bool,
+    /// The entry whose stamp a follower has last asked for, until that is committed.
+    awaited_stamp: Option<Index>,
     /// What this replica proposes for hashing keys with, should it lead the shard first.
     key_secret: u64,
     /// Whether more is to expire or to evict, which an entry without commands may do as well.
@@ -379,6 +381,7 @@ impl Replica {
             doubtful: Vec::new(),
             proposed_bytes: 0,
             stamp_wanted: false,
+            awaited_stamp: None,
             key_secret: attempts.next() | 1,
             removal_wanted: false,
             removal_allowed: false,
@@ -693,6 +696,7 @@ impl Replica {
                 // Rounds first: an entry that bars reads must be proposed after they came in, and
                 // their index must lie before it.
                 self.start_reads(now, courier);
+                self.tell_awaited_stamp();
                 if self.is_paced() {
                     // What the slowest follower acknowledges leads to no applying, which would cut.
                     self.compact();

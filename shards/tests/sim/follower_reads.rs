@@ -44,7 +44,7 @@ fn reads_on_a_follower_make_no_entries_for_keys_that_expire_beside_theirs() {
 }
 
 #[test]
-fn a_follower_that_finds_a_key_due_has_its_leader_stamp_at_once() {
+fn a_follower_that_finds_a_key_due_has_its_leader_stamp_and_answers_at_once() {
     for phase_ms in 0..5 {
         let mut stage = settled();
         stage.pass(phase_ms * 10 * MILLI).expect("no violation");
@@ -55,6 +55,7 @@ fn a_follower_that_finds_a_key_due_has_its_leader_stamp_at_once() {
         stage.ask_anew(2, Input::Get);
         stage.pass(15 * MILLI).expect("no violation");
         assert_eq!((before, stage.status(1).expect("it runs").expired), (0, 1), "{phase_ms}");
+        assert!(!stage.world.workload.is_waiting(), "{phase_ms}");
     }
 }
 

@@ -187,9 +187,7 @@ impl Replica {
         while let Some(runnable) = self.follower_reads.next_runnable(applied, stamp) {
             let done = self.run_as_follower(&runnable, courier);
             let ends_turn = !runnable.was_due() && courier.work.has_answered_enough();
-            if done < runnable.batch.len() {
-                self.follower_reads.put_back(runnable, done);
-            }
+            self.follower_reads.put_back(runnable, done);
             if ends_turn {
                 return self.follower_reads.has_reached(applied);
             }
@@ -236,13 +234,26 @@ impl Replica {
     /// for: its answer serves the earlier ones as well.
     pub fn take_question(&mut self, from: Address, question: Question) {
         if question == Question::FOR_STAMP {
-            self.stamp_wanted |= self.leads();
+            if self.leads() {
+                self.stamp_wanted = true;
+                self.awaited_stamp = Some(Index(self.raw.raft.raft_log.last_index() + 1));
+            }
             return;
         }
         let is_same = |asked: &Asked| !asked.in_round && asked.question.asker == question.asker;
         self.questions.retain(|asked| !is_same(asked));
         if question.asker.node() == from.node {
             self.questions.push(Asked { to: from, question, in_round: false });
+        }
+    }
+
+    /// Tells followers that the stamp is committed which one has asked for. Where nothing else is
+    /// written, its reads would wait for a heartbeat.
+    #[inline]
+    pub(super) fn tell_awaited_stamp(&mut self) {
+        let raft = &mut self.raw.raft;
+        if self.awaited_stamp.take_if(|index| index.0 <= raft.raft_log.committed).is_some() {
+            raft.bcast_append();
         }
     }
 
@@ -256,32 +267,34 @@ impl Replica {
     /// Answers all questions by the lease, which holds.
     pub(super) fn answer_all(&mut self, now: Now, courier: &mut Courier<'_>) {
         let index = Index(self.raw.raft.raft_log.committed);
-        for asked in std::mem::take(&mut self.questions) {
-            self.answer(now, index, &asked, courier);
-        }
+        self.answer_if(|_| true, now, index, courier);
     }
 
     /// Answers the questions that the round was sent for which a majority has confirmed for
     /// `index`.
     pub(super) fn answer_round(&mut self, now: Now, index: Index, courier: &mut Courier<'_>) {
-        if self.questions.is_empty() || !self.leads() {
-            return;
-        }
-        let all = std::mem::take(&mut self.questions);
-        let (answered, waiting): (Vec<_>, Vec<_>) = all.into_iter().partition(|q| q.in_round);
-        self.questions = waiting;
-        for asked in answered {
-            self.answer(now, index, &asked, courier);
+        if self.leads() {
+            self.answer_if(|asked| asked.in_round, now, index, courier);
         }
     }
 
-    fn answer(&mut self, now: Now, index: Index, asked: &Asked, courier: &mut Courier<'_>) {
-        let conf = self.log.conf_state();
-        let is_member = conf.voters.contains(&asked.question.asker.0);
-        let term = self.raw.raft.raft_log.term(index.0).ok().filter(|_| is_member).map(Term);
-        let running = self.clock.running(now);
+    fn answer_if(
+        &mut self,
+        is_served: impl Fn(&Asked) -> bool,
+        now: Now,
+        index: Index,
+        courier: &mut Courier<'_>,
+    ) {
+        if !self.questions.iter().any(&is_served) {
+            return;
+        }
+        let (conf, running) = (self.log.conf_state(), self.clock.running(now));
+        let term = self.raw.raft.raft_log.term(index.0).ok().map(Term);
         let point = term.map(|term| ReadPoint { index, term, running });
-        send_answer(self.shard, asked, point, courier);
+        for asked in self.questions.extract_if(.., |asked| is_served(asked)) {
+            let is_member = conf.voters.contains(&asked.question.asker.0);
+            send_answer(self.shard, &asked, point.filter(|_| is_member), courier);
+        }
     }
 
     /// Refuses all questions: this replica does not lead.
