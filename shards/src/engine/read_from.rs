@@ -186,7 +186,7 @@ impl Core {
         item: &ReplyItem<'_>,
         outputs: &mut Outputs,
     ) -> Option<Token> {
-        match self.siblings.answer(header.batch, from, item.ordinal, item.status) {
+        match self.siblings.answer((header.shard, header.batch), from, item.ordinal, item.status) {
             Answered::Token(token) => Some(token),
             Answered::Returned(batch) => {
                 self.leave_to_leader(header.shard, &batch, outputs);

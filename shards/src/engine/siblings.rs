@@ -42,7 +42,6 @@ struct Item {
 
 #[derive(Debug, Default)]
 struct Batch {
-    shard: ShardId,
     to: Address,
     bytes: Vec<u8>,
     items: Vec<Item>,
@@ -116,7 +115,8 @@ pub enum Answered {
 /// See the module's description.
 #[derive(Debug)]
 pub struct SiblingReads {
-    batches: BTreeMap<u64, Batch>,
+    /// By shard first: a recall looks at those of one, however many shards there are.
+    batches: BTreeMap<(ShardId, u64), Batch>,
     /// The batches that this turn is filling.
     filling: BTreeMap<ShardId, u64>,
     /// Whose reads of which shard were recalled last, unless any read has come since. The writes of
@@ -161,10 +161,10 @@ impl SiblingReads {
         let id = *self.filling.entry(shard).or_insert_with(|| {
             let id = self.next_batch | REPLICA_BATCH;
             self.next_batch += 1;
-            self.batches.insert(id, Batch { shard, to, ..Batch::default() });
+            self.batches.insert((shard, id), Batch { to, ..Batch::default() });
             id
         });
-        if let Some(batch) = self.batches.get_mut(&id) {
+        if let Some(batch) = self.batches.get_mut(&(shard, id)) {
             batch.bytes.extend_from_slice(parcel.command);
             let end = batch.bytes.len() as u32;
             let deadline = parcel.deadline;
@@ -176,16 +176,16 @@ impl SiblingReads {
 
     /// Encodes the batches this turn has filled, but for those that were recalled as a whole.
     pub fn seal(&mut self, outbox: &mut Outbox) {
-        while let Some((_, id)) = self.filling.pop_first() {
-            let Some(batch) = self.batches.get_mut(&id) else { continue };
+        while let Some((shard, id)) = self.filling.pop_first() {
+            let Some(batch) = self.batches.get_mut(&(shard, id)) else { continue };
             batch.is_sent = true;
             if batch.is_over() {
                 self.held_bytes -= batch.bytes.len();
-                self.batches.remove(&id);
+                self.batches.remove(&(shard, id));
                 continue;
             }
             let Some(frame) = outbox.frame(batch.to, Lane::Turn) else { continue };
-            let header = RequestsHeader { shard: batch.shard, batch: id, oldest: id };
+            let header = RequestsHeader { shard, batch: id, oldest: id };
             let requests = batch.items.iter().enumerate().map(|(ordinal, item)| {
                 (RequestFlags::of_read(item.read_from), batch.command(ordinal))
             });
@@ -194,8 +194,15 @@ impl SiblingReads {
     }
 
     /// Takes the sibling's answer to one read of a batch.
-    pub fn answer(&mut self, id: u64, from: Address, ordinal: u32, status: Status) -> Answered {
-        let Some(batch) = self.batches.get_mut(&id).filter(|batch| batch.to == from) else {
+    pub fn answer(
+        &mut self,
+        (shard, id): (ShardId, u64),
+        from: Address,
+        ordinal: u32,
+        status: Status,
+    ) -> Answered {
+        let Some(batch) = self.batches.get_mut(&(shard, id)).filter(|batch| batch.to == from)
+        else {
             return Answered::Nobody;
         };
         let ordinal = ordinal as usize;
@@ -211,7 +218,7 @@ impl SiblingReads {
         }
         if batch.is_over() {
             self.held_bytes -= batch.bytes.len();
-            self.batches.remove(&id);
+            self.batches.remove(&(shard, id));
         }
         match returned.is_empty() {
             true => Answered::Token(token),
@@ -225,19 +232,18 @@ impl SiblingReads {
         if self.recalled.replace((shard, connection)) == Some((shard, connection)) {
             return recalled;
         }
-        for batch in self.batches.values_mut().filter(|batch| batch.shard == shard) {
+        let over = self.batches.extract_if((shard, 0)..=(shard, u64::MAX), |_, batch| {
             batch.close_those_of(connection, &mut recalled);
-        }
-        if !recalled.is_empty() {
-            self.forget_what_is_over();
-        }
+            batch.is_over()
+        });
+        self.held_bytes -= over.map(|(_, batch)| batch.bytes.len()).sum::<usize>();
         recalled
     }
 
     /// Takes back the reads with a `deadline` up to this one. Their siblings count as silent.
     pub fn take_unanswered(&mut self, deadline: Nanos) -> Vec<(ShardId, ReadBatch)> {
         let mut unanswered = Vec::new();
-        for batch in self.batches.values_mut() {
+        for (&(shard, _), batch) in &mut self.batches {
             let mut reads = ReadBatch::default();
             batch.close_if(
                 |item| item.deadline <= deadline,
@@ -245,7 +251,7 @@ impl SiblingReads {
             );
             if !reads.is_empty() {
                 self.silent.insert(batch.to.core);
-                unanswered.push((batch.shard, reads));
+                unanswered.push((shard, reads));
             }
         }
         self.forget_what_is_over();
@@ -322,7 +328,7 @@ mod tests {
         reads.filling.clear();
         reads.batches.values_mut().for_each(|batch| batch.is_sent = true);
         for is_first in [true, false] {
-            let answered = reads.answer(REPLICA_BATCH, Address::default(), 0, Status::Ok);
+            let answered = reads.answer((SHARD, REPLICA_BATCH), Address::default(), 0, Status::Ok);
             assert_eq!(matches!(answered, Answered::Token(_)), is_first);
         }
         assert_eq!(reads.recall(SHARD, 2).len(), 1);
