@@ -94,6 +94,7 @@ impl Home {
     /// Takes a replica in, in place of whoever was here.
     pub(super) fn house(&mut self, replica: Replica) {
         (self.member, self.calm) = (Member::Replica(Box::new(replica)), None);
+        self.astray_ticks = 0;
     }
 
     /// Its replica, which is told first of the ticks that have passed it by. Raft messages, ticks

@@ -190,7 +190,8 @@ fn a_follower_that_has_forgotten_what_it_acknowledged_is_rebuilt() {
     assert!(met > 0, "what was lost was never acknowledged");
 }
 
-/// The third member never had the entry, and the one that forgot it must not make it the leader.
+/// The third member never had the entry, and the one that forgot it must not make it the leader,
+/// also when it starts once more and nobody can show it what it lacks.
 #[test]
 fn a_follower_that_has_forgotten_something_elects_nobody() {
     let mut met = 0;
@@ -213,12 +214,43 @@ fn a_follower_that_has_forgotten_something_elects_nobody() {
             stage.world.crash(NodeId(1), Loss::Memory);
             stage.pass(3 * SECOND).expect("no violation");
             assert!(!stage.leads(2) && !stage.leads(3), "variant {variant}");
+            stage.world.crash(NodeId(2), Loss::Memory);
+            stage.world.boot(NodeId(2));
+            stage.world.checkers.damaged.insert((SHARD, at(2)));
+            stage.pass(3 * SECOND).expect("no violation");
+            assert!(!stage.leads(2) && !stage.leads(3), "variant {variant}, after a restart");
             stage.world.boot(NodeId(1));
             met += 1;
         }
         stage.unblock(&[1], &[3]);
         stage.unblock(&[3], &[1]);
         stage.is_whole_again().expect("the shard is whole");
+        stage.read_everywhere().expect("no violation");
+        stage.judge().expect("no violation");
+    }
+    assert!(met > 0, "what was lost was never acknowledged");
+}
+
+/// The damaged one comes first by its id, and cannot be spared while the other answers nothing.
+#[test]
+fn a_damaged_follower_and_one_that_has_forgotten_something_are_both_rebuilt() {
+    let mut met = 0;
+    for variant in 0..8 {
+        let options = Options { durability: Durability::Fsync, ..scrubbed() };
+        let mut stage = Stage::settled(options).expect("no violation");
+        stage.pass(variant * 11 * MILLI).expect("no violation");
+        stage.ask_anew(1, set("value", None));
+        stage.pass(20 * MILLI).expect("no violation");
+        stage.world.crash(NodeId(3), Loss::Memory);
+        let disk = &mut stage.world.process_mut(NodeId(3)).disk;
+        disk.log(at(3).core).expect("a log").forget_last();
+        stage.pass(300 * MILLI).expect("no violation");
+        stage.flip(2, 2).expect("no violation");
+        stage.world.boot(NodeId(3));
+        stage.world.checkers.damaged.insert((SHARD, at(3)));
+        stage.pass(REBUILT_WITHIN).expect("no violation");
+        stage.is_whole_again().expect("the shard is whole");
+        met += u32::from(stage.world.checkers.given_up == 2);
         stage.read_everywhere().expect("no violation");
         stage.judge().expect("no violation");
     }

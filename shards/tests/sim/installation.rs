@@ -399,6 +399,22 @@ fn nobody_hears_of_a_recovery_that_a_crash_would_undo() {
     wait_until(&mut play, |stage| stage.leads(3) && epoch(stage, 2) == epoch(stage, 3));
 }
 
+/// The others elect a leader, who would tell the new replica that it is no member.
+#[test]
+fn a_recovery_outlasts_the_return_of_all_others_while_it_is_written() {
+    let mut play = filled();
+    let keys = play.stage.status(3).map(|status| status.keys);
+    lose_the_others(&mut play);
+    stall_disk(&mut play, 6 * SECOND);
+    recover(&mut play);
+    let recovered = epoch(&play.stage, 3);
+    [1, 2].map(NodeId).into_iter().for_each(|node| play.stage.world.boot(node));
+    play.stage.pass(5 * SECOND).expect("no violation");
+    assert_eq!(epoch(&play.stage, 3), recovered);
+    wait_until(&mut play, |stage| [1, 2, 3].iter().all(|&node| epoch(stage, node) == recovered));
+    assert_eq!(play.stage.status(3).map(|status| status.keys), keys);
+}
+
 /// It wins its election alone, and would win that of the same term again after a crash.
 #[test]
 fn the_only_voter_sends_no_entry_of_a_term_that_a_crash_would_undo() {

@@ -15,7 +15,8 @@
 //! leader in whose term it acknowledged an entry tells it that this is committed. From then on it
 //! takes no part in elections, so that the entries it forgot stay with those who have them, and is
 //! replaced like the others. (raft-rs would leave it alone for as long as that leader is in office:
-//! a rejection of what was acknowledged looks like an old message.)
+//! a rejection of what was acknowledged looks like an old message.) Its log keeps that in the place
+//! of its vote, since only that leader could show it once more after a restart.
 //!
 //! If nobody is left who is sound, it goes on serving: a shard that stands still helps nobody.
 //!
@@ -46,6 +47,8 @@ use crate::store::ScrubProgress;
 const REMEMBERED_TICKS: u32 = 20;
 /// A follower that was not heard of for more ticks may be gone; nobody else is removed meanwhile.
 const PRESENT_TICKS_MAX: u32 = HEARTBEAT_TICKS;
+/// The vote of a replica that has forgotten something. It is for nobody: no id has a life of zero.
+const FORGOTTEN_VOTE: u64 = u64::MAX << 48;
 
 /// A member's question about itself, as others remember it.
 #[derive(Debug)]
@@ -87,6 +90,10 @@ impl Replica {
         }
         let found_at = self.quarantined_at().unwrap_or(now);
         self.quarantine.found = Some((finding, found_at));
+        if is_worse {
+            self.raw.raft.vote = FORGOTTEN_VOTE;
+            self.held_votes.clear();
+        }
         courier.care.quarantined += 1;
         courier.event(Event::Quarantined(self.shard, finding));
         self.abandon_follower_reads(courier);
@@ -96,9 +103,15 @@ impl Replica {
         true
     }
 
-    /// Stays out of service after a restart, if its store was damaged before.
+    /// Stays out of service after a restart, if its store was damaged before or its log had lost
+    /// its end.
     pub(super) fn resume_quarantine(&mut self, now: Nanos, is_damaged: bool) {
-        self.quarantine.found = is_damaged.then_some((Finding::Damage, now));
+        let last = self.log.last();
+        let finding = match self.raw.raft.vote {
+            FORGOTTEN_VOTE => Some(Finding::Forgotten { last, acknowledged: Index(last.0 + 1) }),
+            _ => is_damaged.then_some(Finding::Damage),
+        };
+        self.quarantine.found = finding.map(|finding| (finding, now));
         self.quarantine.has_damaged_store = is_damaged;
         self.quarantine.has_damaged_log = is_damaged;
     }
@@ -228,7 +241,7 @@ impl Replica {
             (false, true) => Wish::Membership,
             (false, false) => return None,
         };
-        let is_asking = self.formation.is_some() && self.stopped.is_none();
+        let is_asking = self.formation_to_tell().is_some() && self.stopped.is_none();
         let term = Term(self.raw.raft.term);
         is_asking.then_some(Standing { id: self.me, term, wish })
     }
@@ -316,14 +329,16 @@ impl Replica {
             return Some(learner);
         }
         let is_whole = conf.learners.is_empty() && conf.voters.len() == self.replication;
-        let damaged = conf.voters.iter().copied().filter(|&id| self.wants_replacement(id)).min()?;
-        let others_are_well = conf.voters.iter().all(|&id| {
+        let is_well = |id: u64| {
             let stays = !avoid.contains(&ReplicaId(id).node());
             let is_there =
                 self.rank_of(id).is_some_and(|rank| self.silent_ticks[rank] <= PRESENT_TICKS_MAX);
-            id == damaged || stays && (id == self.me.0 || is_there && self.keeps_up(id))
-        });
-        (is_whole && others_are_well).then_some(damaged)
+            stays && (id == self.me.0 || is_there && self.keeps_up(id))
+        };
+        // One that has forgotten something answers nothing, so it has to go before any other can.
+        let can_be_spared = |&id: &u64| conf.voters.iter().all(|&any| any == id || is_well(any));
+        let damaged = conf.voters.iter().copied().filter(|&id| self.wants_replacement(id));
+        damaged.filter(can_be_spared).min().filter(|_| is_whole)
     }
 
     /// Whether a follower is heard of, and has what is old. What is not committed does not count
