@@ -212,9 +212,12 @@ impl Home {
 
     /// An epoch that is newer than any heard of here.
     fn epoch_to_come(&mut self, now: Now) -> u64 {
-        if let Member::Replica(replica) = &self.member
-            && let Some(epoch) = replica.formation().map(|formation| formation.epoch)
-        {
+        let own = match &self.member {
+            Member::Replica(replica) => replica.formation(),
+            // The others may have formed it without a word getting here.
+            Member::Outsider(outsider) => outsider.promised(),
+        };
+        if let Some(epoch) = own.map(|formation| formation.epoch) {
             self.hear_of(epoch);
         }
         match self.heard_epoch {
@@ -243,6 +246,19 @@ fn is_newer(epoch: u64, other: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engine::formation::{Outsider, epoch_at};
+    use crate::random::SplitMix;
+    use crate::wal::tests::config;
+
+    #[test]
+    fn who_has_promised_to_form_a_shard_recovers_it_with_a_newer_epoch() {
+        let (shard, now) = (ShardId(0), Now::default());
+        let mut home = Home::outsider(&config(), shard, &mut SplitMix(1));
+        let promised = Formation { epoch: epoch_at(now.wall), members: vec![home.id] };
+        let nodes = vec![home.id.node()];
+        home.member = Member::Outsider(Outsider::resume(shard, home.id, nodes, promised.clone()));
+        assert!(is_newer(home.epoch_to_come(now), promised.epoch));
+    }
 
     #[test]
     fn epochs_are_compared_the_nearer_way_round() {

@@ -6,6 +6,7 @@ use super::Replica;
 use crate::engine::Courier;
 use crate::entry::EntryReader;
 use crate::ids::{Index, NodeId, ReplicaId, Term};
+use crate::raft_log::EntryRef;
 use crate::store::{ShardClock, Store, StoreSettings};
 use crate::upkeep;
 
@@ -53,17 +54,19 @@ impl Replica {
         };
         let (store, clock, grew_at) = (&mut self.store, &mut self.clock, self.timekeeping.grew_at);
         self.log.with_unapplied(|entries| {
-            for entry in entries.filter(|entry| !entry.data.is_empty()) {
-                if entry.entry_type != EntryType::EntryNormal {
-                    continue;
-                }
-                let Ok(reader) = EntryReader::new(entry.data) else {
-                    return Err("an entry of its log cannot be read");
-                };
+            let has_commands = |entry: &EntryRef<'_>| {
+                entry.entry_type == EntryType::EntryNormal && !entry.data.is_empty()
+            };
+            // All are read before one is applied: after a refusal this replica goes on as it was.
+            let readers = entries.filter(has_commands).map(|entry| {
+                let reader = EntryReader::new(entry.data);
+                Ok((Index(entry.index), reader.or(Err("an entry of its log cannot be read"))?))
+            });
+            for (index, reader) in readers.collect::<Result<Vec<_>, &'static str>>()? {
                 clock.follow(reader.stamp(), grew_at);
-                upkeep::replay(store, &reader, epoch, Index(entry.index));
+                upkeep::replay(store, &reader, epoch, index);
             }
-            Ok(())
+            Ok::<_, &'static str>(())
         })?;
         let empty = Box::new(Store::new(settings));
         Ok(Some((std::mem::replace(&mut self.store, empty), self.clock)))
