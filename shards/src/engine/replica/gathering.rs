@@ -210,7 +210,7 @@ impl Replica {
         self.gathered.push_back(Gathered { builder, waiting, riders, bars_reads: ordered });
     }
 
-    /// Answers what was gathered and has waited too long, and gathers the rest anew.
+    /// Answers what was gathered and has waited too long, and gathers the rest of its entry anew.
     pub(super) fn expire_gathered(&mut self, now: Nanos, courier: &mut Courier<'_>) {
         let is_overdue = |gathered: &Gathered| {
             gathered.waiting.earliest() <= now || gathered.riders.batch().deadline() <= now
@@ -221,6 +221,12 @@ impl Replica {
         let view = self.view();
         self.gathered_bytes = 0;
         for gathered in std::mem::take(&mut self.gathered) {
+            // While nothing can be proposed, each tick finds a little overdue before megabytes.
+            if !is_overdue(&gathered) {
+                self.gathered_bytes += gathered.builder.bytes_len();
+                self.gathered.push_back(gathered);
+                continue;
+            }
             gathered.scatter(|parcel| match (parcel.deadline <= now, parcel.is_read) {
                 (true, true) => {
                     courier.fail(self.shard, view, &[parcel.origin], Status::ReadTimeout);

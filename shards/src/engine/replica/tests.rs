@@ -652,3 +652,55 @@ fn an_append_that_names_term_zero_for_something_behind_the_log_is_refused() {
     append.entries[0].term = 0;
     assert!(!hear(&mut member(), append));
 }
+
+#[test]
+fn what_is_gathered_behind_an_overdue_write_is_not_copied() {
+    let mut replica = leader();
+    let operation = Operation::Transaction { commands: &without_effect() };
+    for deadline in [Nanos(5), Nanos(1_000)] {
+        let entry = EntryBuilder::with_long(&Command { key: b"key", operation });
+        let origin = Origin::Local(Token::default());
+        assert_eq!(replica.submit_long(entry, origin, false, deadline), Ok(()));
+    }
+    let last = |replica: &Replica| {
+        let builder = &replica.gathered.back().expect("one is in time").builder;
+        (builder.encoded().as_ptr(), builder.bytes_len())
+    };
+    let before = last(&replica);
+    with_courier(|courier| {
+        replica.expire_gathered(Nanos(10), courier);
+        assert_eq!(courier.replies.headers.len(), 1);
+    });
+    assert_eq!((last(&replica), replica.gathered_bytes), (before, before.1));
+}
+
+#[test]
+fn who_has_forgotten_something_answers_no_candidate_that_it_had_kept_waiting() {
+    let mut replica = member();
+    replica.muted_ticks = 1;
+    let request = Message { entries: Vec::new(), ..message(MessageType::MsgRequestVote, 2) };
+    assert!(hear(&mut replica, request));
+    let finding = Finding::Forgotten { last: Index(1), acknowledged: Index(2) };
+    with_courier(|courier| {
+        replica.quarantine(Nanos(1), finding, courier);
+        replica.tick(now(), &[], courier);
+    });
+    assert_eq!((replica.term(), replica.raw.raft.msgs.len()), (Term(1), 0));
+}
+
+#[test]
+fn a_replica_that_cannot_be_salvaged_stays_as_it_was() {
+    let (mut replica, mut journal) = (member(), journal_in_memory());
+    let operation = Operation::Increment { delta: 1 };
+    let mut builder = EntryBuilder::with_long(&Command { key: b"key", operation });
+    let mut append = message(MessageType::MsgAppend, 1);
+    append.entries = [(2, builder.finish(Opening::at(Millis(1))).to_vec()), (3, vec![7; 100])]
+        .map(|(index, data)| Entry { index, term: 1, data, ..Entry::default() })
+        .into();
+    assert!(hear(&mut replica, append));
+    with_courier(|courier| {
+        replica.end_turn(now(), &mut journal, courier);
+        assert!(replica.salvage(StoreSettings::of(&config()), courier).is_err());
+    });
+    assert_eq!(replica.store.stamp(), Millis(0));
+}
