@@ -104,6 +104,8 @@ pub struct Encryption {
     connection: Box<Connection>,
     /// Received and not decrypted, because there was no room for more.
     left: Vec<u8>,
+    /// Bytes that are decrypted, and not given away.
+    decrypted_bytes: usize,
     has_ended: bool,
     /// Bytes that were encrypted, and whose caller was told that they were not sent.
     untold: usize,
@@ -121,12 +123,31 @@ impl Encryption {
         let mut connection = Box::new(connection.into());
         // Callers limit what they offer.
         connection.set_buffer_limit(None);
-        Encryption { connection, left: Vec::new(), has_ended: false, untold: 0 }
+        Encryption { connection, left: Vec::new(), decrypted_bytes: 0, has_ended: false, untold: 0 }
     }
 
     /// Takes bytes that were received before anybody knew that they are encrypted.
     pub fn begin_with(&mut self, received: &[u8]) {
         self.left.extend_from_slice(received);
+    }
+
+    /// About how many bytes it has taken off the socket for which there was no room yet. The start
+    /// of the record that is decrypted next may be missing.
+    pub fn kept_bytes(&self) -> usize {
+        self.left.len() + self.decrypted_bytes
+    }
+
+    /// Gives back the memory that long records have needed.
+    pub fn trim(&mut self) {
+        struct Silence;
+        impl Read for Silence {
+            fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+                Err(io::ErrorKind::WouldBlock.into())
+            }
+        }
+        self.left.shrink_to_fit();
+        // rustls shrinks its buffer only when it is about to receive.
+        let _ = self.connection.read_tls(&mut Silence);
     }
 
     /// Whether the two ends have not agreed on keys yet.
@@ -149,7 +170,8 @@ impl Encryption {
         let mut may_receive = true;
         loop {
             let state = self.connection.process_new_packets().map_err(invalid)?;
-            if state.peer_has_closed() || state.plaintext_bytes_to_read() >= AHEAD_BYTES_MAX {
+            self.decrypted_bytes = state.plaintext_bytes_to_read();
+            if state.peer_has_closed() || self.decrypted_bytes >= AHEAD_BYTES_MAX {
                 return Ok(state.peer_has_closed());
             }
             if self.left.is_empty() && std::mem::take(&mut may_receive) {
@@ -293,7 +315,7 @@ impl Encryption {
             let processed = self.connection.process_new_packets();
             // The handshake's next step, or what is wrong.
             self.flush(carrier)?;
-            processed.map_err(invalid)?;
+            self.decrypted_bytes = processed.map_err(invalid)?.plaintext_bytes_to_read();
         }
         Ok(())
     }
@@ -317,6 +339,7 @@ impl Encryption {
                 },
             };
             reader.consume(count);
+            self.decrypted_bytes -= count;
             sink.room -= count;
         }
         Ok(false)
@@ -359,6 +382,8 @@ fn invalid(error: rustls::Error) -> io::Error {
 
 #[cfg(test)]
 mod tests {
+    use std::alloc::{GlobalAlloc, Layout, System};
+    use std::cell::Cell;
     use std::collections::VecDeque;
 
     use rustls::pki_types::{PrivateKeyDer, ServerName};
@@ -434,8 +459,10 @@ mod tests {
                 let moved = receiver.receive(room, take, &mut there).expect("sound");
                 let count = received.len() - before;
                 assert!(count <= room && (count == 0) == (moved == Transfer::WouldBlock));
+                receiver.trim();
                 // Less than there was room for means that nothing is left.
                 if count < room {
+                    assert_eq!(receiver.kept_bytes(), 0);
                     break;
                 }
             }
@@ -451,6 +478,49 @@ mod tests {
             transport(&mut client, &mut server, piece, room);
             transport(&mut server, &mut client, piece, room);
         }
+    }
+
+    /// The system's allocator, which counts what each thread has given back beyond what it took.
+    struct Counting;
+
+    #[global_allocator]
+    static ALLOCATOR: Counting = Counting;
+
+    thread_local! {
+        static FREED_BYTES: Cell<isize> = const { Cell::new(0) };
+    }
+
+    // SAFETY: every call is handed on unchanged.
+    unsafe impl GlobalAlloc for Counting {
+        unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+            FREED_BYTES.set(FREED_BYTES.get() - layout.size() as isize);
+            // SAFETY: the caller keeps the contract of this very method.
+            unsafe { System.alloc(layout) }
+        }
+
+        unsafe fn dealloc(&self, place: *mut u8, layout: Layout) {
+            FREED_BYTES.set(FREED_BYTES.get() + layout.size() as isize);
+            // SAFETY: as above.
+            unsafe { System.dealloc(place, layout) }
+        }
+    }
+
+    #[test]
+    fn the_memory_for_a_long_record_is_given_back() {
+        let (mut client, mut server) = pair("node");
+        let (forth, back) = (RefCell::default(), RefCell::default());
+        let mut here = End { incoming: &back, outgoing: &forth };
+        let mut there = End { incoming: &forth, outgoing: &back };
+        let mut received = 0;
+        client.send(&[IoSlice::new(&[7; 16_000])], &mut here).expect("sound");
+        for _ in 0..20 {
+            client.receive(9, |_| {}, &mut here).expect("sound");
+            client.flush(&mut here).expect("sound");
+            server.receive(1 << 20, |bytes| received += bytes.len(), &mut there).expect("sound");
+        }
+        FREED_BYTES.set(0);
+        server.trim();
+        assert!(received == 16_000 && FREED_BYTES.get() >= 12_000, "{}", FREED_BYTES.get());
     }
 
     #[test]

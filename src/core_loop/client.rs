@@ -480,6 +480,7 @@ impl Client {
         }
         if self.active_second != 0 && now_second.saturating_sub(self.active_second) > IDLE_SECONDS {
             self.session.trim();
+            self.stream.trim();
             self.active_second = 0;
         } else if self.active_second != 0 && now_second.is_multiple_of(IDLE_SECONDS) {
             // A connection of a pool is never idle, and has had the longest reply at some time.
@@ -739,11 +740,21 @@ impl Client {
                 self.session.end_of_input();
                 self.obstacle(lent).unwrap_or(Next::Resumed)
             }
-            Err(_) => {
-                self.is_broken = true;
-                Next::Close
-            }
+            Err(error) => self.close_for(&error, lent),
         }
+    }
+
+    /// Gives the connection up after a receive has failed. If that is for what TLS makes of its
+    /// input, a certificate or a setting may be wrong, which its client cannot tell anybody here.
+    #[cold]
+    fn close_for(&mut self, error: &io::Error, lent: &mut Lent<'_>) -> Next {
+        if error.kind() == io::ErrorKind::InvalidData {
+            lent.context.counters.protocol_errors += 1;
+            let peer = self.stream.peer_address().map(tracing::field::display);
+            tracing::debug!(peer, %error, "closed for what it sent");
+        }
+        self.is_broken = true;
+        Next::Close
     }
 
     fn has_to_queue(&self, lent: &Lent<'_>) -> bool {
@@ -778,10 +789,7 @@ impl Client {
             // It is found again behind what is held.
             Ok(Received { transfer: Transfer::End, .. }) => Next::Resumed,
             Ok(_) => Next::ResumedOrReadable,
-            Err(_) => {
-                self.is_broken = true;
-                Next::Close
-            }
+            Err(error) => self.close_for(&error, lent),
         }
     }
 

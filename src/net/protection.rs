@@ -59,6 +59,21 @@ impl Protection {
         }
     }
 
+    /// See [`Encryption::kept_bytes`].
+    pub fn kept_bytes(&self) -> usize {
+        match self {
+            Protection::Tls(encryption) => encryption.kept_bytes(),
+            _ => 0,
+        }
+    }
+
+    /// See [`Encryption::trim`].
+    pub fn trim(&mut self) {
+        if let Protection::Tls(encryption) = self {
+            encryption.trim();
+        }
+    }
+
     /// As [`Transport::receive`](super::stream::Transport::receive).
     pub fn receive(
         &mut self,

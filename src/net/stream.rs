@@ -76,7 +76,7 @@ pub struct Stream {
     /// How it learns that there is something to receive, or room to send. Dropped after the socket.
     pub(super) registration: Registration,
     protection: Option<Box<RefCell<Protection>>>,
-    /// What the protection has taken off the socket since [`Stream::taken_bytes`].
+    /// What the protection has taken off the socket, and [`Stream::taken_bytes`] has not told of.
     pub(super) encrypted_bytes: Cell<u32>,
 }
 
@@ -244,16 +244,34 @@ impl Stream {
     /// How many bytes have arrived that were not received.
     pub fn unread_bytes(&self) -> usize {
         let waiting = rustix::io::ioctl_fionread(&self.socket).map_or(0, |bytes| bytes as usize);
-        waiting + self.received_ahead_bytes()
+        waiting + self.received_ahead_bytes() + self.kept_bytes()
     }
 
     /// How many of those a receive has taken that has just brought `count` bytes. With TLS they are
     /// more: half of a short record is its header and its tag.
     pub fn taken_bytes(&self, count: usize) -> usize {
-        if self.is_plain() { count } else { self.encrypted_bytes.take() as usize }
+        if self.is_plain() {
+            return count;
+        }
+        let untold = self.encrypted_bytes.get() as usize;
+        let kept = self.kept_bytes().min(untold);
+        self.encrypted_bytes.set(kept as u32);
+        untold - kept
     }
 
-    /// How many unread bytes are on this side of the kernel.
+    /// How many unread bytes the protection has: it takes more off the socket than is asked for.
+    fn kept_bytes(&self) -> usize {
+        self.protection.as_ref().map_or(0, |protection| protection.borrow().kept_bytes())
+    }
+
+    /// Gives back memory that the protection needs only while something comes.
+    pub fn trim(&self) {
+        if let Some(protection) = &self.protection {
+            protection.borrow_mut().trim();
+        }
+    }
+
+    /// How many unread bytes were received together with those of other streams.
     pub fn received_ahead_bytes(&self) -> usize {
         self.registration.arrived_bytes()
     }

@@ -375,6 +375,39 @@ fn what_waited_on_an_encrypted_socket_is_counted_off_as_it_lay_there() {
 }
 
 #[test]
+fn what_tls_has_taken_off_the_socket_is_unread_until_it_is_received() {
+    on_an_executor(|| async {
+        let shared = Plan::single().assemble().shared;
+        let (id, mut far) = open_encrypted(&shared);
+        let stream = shared.state.borrow().clients.get(id).expect("it is open").stream();
+        stream.taken_bytes(0);
+        (0..3).for_each(|_| far.write_all(&[b'x'; 10_000]).expect("written"));
+        let mut unread = 3 * (10_000 + 5 + 1 + 16);
+        wait_until("they have arrived", || stream.unread_bytes() == unread);
+        for left in (0..30).rev() {
+            let received = stream.receive(&mut [MaybeUninit::uninit(); 1_000]).expect("received");
+            assert_eq!(received, Transfer::Bytes(1_000));
+            unread -= stream.taken_bytes(1_000);
+            // rustls may have taken the start of a record with the end of the one before.
+            let about = (left * 1_000_usize).saturating_sub(4_096)..=left * 1_010;
+            assert!(about.contains(&unread) && about.contains(&stream.unread_bytes()), "{left}");
+        }
+        assert_eq!(unread, 0);
+    });
+}
+
+#[test]
+fn who_sends_what_cannot_be_decrypted_is_counted() {
+    on_an_executor(|| async {
+        let shared = Plan::single().assemble().shared;
+        let (id, mut far) = open_encrypted(&shared);
+        far.sock.write_all(&get("k")).expect("written");
+        wait_until("it is closed", || shared.read_client(id) == Next::Close);
+        assert_eq!(shared.state.borrow().session_counters.protocol_errors, 1);
+    });
+}
+
+#[test]
 fn who_names_many_keys_in_one_command_queues_for_the_next_at_a_full_core() {
     let test = || async {
         let shared = Plan::single().assemble().shared;
