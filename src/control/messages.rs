@@ -63,7 +63,7 @@ pub struct CoreCounters {
     pub connections_accepted: u64,
     /// Client connections turned away because there were too many.
     pub connections_refused: u64,
-    /// Client connections closed for what they sent.
+    /// Client connections closed for what they sent, or did not send in time.
     pub protocol_errors: u64,
     /// Commands taken from client connections.
     pub commands: u64,

@@ -34,7 +34,7 @@ const CORE_METRICS: &[CoreMetric] = &[
     ("connections_refused_total", Kind::Counter, "Client connections beyond the limit.", |c| {
         c.connections_refused
     }),
-    ("protocol_errors_total", Kind::Counter, "Connections closed for what they sent.", |c| {
+    ("protocol_errors_total", Kind::Counter, "Connections closed for wrong or late input.", |c| {
         c.protocol_errors
     }),
     ("wrong_passwords_total", Kind::Counter, "Wrong passwords of clients.", |c| c.wrong_passwords),
@@ -331,6 +331,11 @@ fn write_times(page: &mut String, report: &NodeReport) -> fmt::Result {
     Ok(())
 }
 
+/// A count of troubles, unless it would say that there are none while a core has said nothing.
+fn known_count(count: usize, report: &NodeReport) -> Option<usize> {
+    (count > 0 || report.silent_cores().next().is_none()).then_some(count)
+}
+
 /// How many replicas of each other node the leaders here do not hear of.
 fn write_unreachable(page: &mut String, collector: &Collector, report: &NodeReport) -> fmt::Result {
     let name = "coracle_replicas_unreachable";
@@ -338,7 +343,9 @@ fn write_unreachable(page: &mut String, collector: &Collector, report: &NodeRepo
     for &node in collector.placement().nodes() {
         let followers = report.replicas().flat_map(|(_, status)| &status.replicas);
         let silent = followers.filter(|replica| replica.node == node && !replica.is_heard);
-        writeln!(page, "{name}{{node=\"{node}\"}} {}", silent.count())?;
+        if let Some(count) = known_count(silent.count(), report) {
+            writeln!(page, "{name}{{node=\"{node}\"}} {count}")?;
+        }
     }
     Ok(())
 }
@@ -358,7 +365,9 @@ fn write_shards(page: &mut String, report: &NodeReport) -> fmt::Result {
     let help = "Replicas here that are out of service, or being filled anew after that.";
     write_head(page, name, Kind::Gauge, help)?;
     let is_unwell = |(_, status): &&(CoreIndex, &ShardStatus)| status.health != Health::Sound;
-    writeln!(page, "{name} {}", replicas.iter().filter(is_unwell).count())?;
+    if let Some(count) = known_count(replicas.iter().filter(is_unwell).count(), report) {
+        writeln!(page, "{name} {count}")?;
+    }
     let name = "coracle_shard_replica_lag_entries";
     write_head(page, name, Kind::Gauge, "Entries a replica lacks, told by the shard's leader.")?;
     for (_, status) in &replicas {

@@ -69,11 +69,8 @@ pub fn judge(
     if !orphans.is_empty() {
         reasons.extend(view.unanswered.iter().map(|node| format!("node {node} does not answer")));
     }
-    let mut present = vec![false; usize::from(placement.shards())];
+    // A core that answers tells of all its replicas.
     for (_, status) in report.replicas() {
-        if let Some(present) = present.get_mut(usize::from(status.shard.0)) {
-            *present = true;
-        }
         let shard = view.shards.get(usize::from(status.shard.0));
         let mut replicas = shard.into_iter().flat_map(|view| &view.replicas);
         let own = replicas.find(|replica| replica.node == collector.config().node.0);
@@ -82,12 +79,6 @@ pub fn judge(
         let far_behind = own.filter(|own| own.far_behind);
         let far_behind = far_behind.map(|_| format!("shard {} is far behind", status.shard));
         reasons.extend(replica_reason(status, lag).or(far_behind));
-    }
-    for shard in (0..placement.shards()).map(ShardId) {
-        let wanted = placement.rank(shard, collector.config().node).is_some();
-        if wanted && !present[usize::from(shard.0)] {
-            reasons.push(format!("the replica of shard {shard} has not started"));
-        }
     }
     let ready = reasons.is_empty();
     reasons.truncate(REASONS_MAX);

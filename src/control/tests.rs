@@ -354,7 +354,10 @@ fn what_a_silent_core_has_not_said_is_not_taken_for_nothing() {
     for node in 1..=NODES {
         assert_eq!(cluster.view::<ReplicasView>(node, "/v1/replicas").unanswered, [1]);
     }
-    assert!(!cluster.get(1, "/metrics").1.contains("\ncoracle_memory_limit_bytes "));
+    let metrics = cluster.get(1, "/metrics").1;
+    for name in ["memory_limit_bytes", "shards_quarantined", "replicas_unreachable"] {
+        assert!(!metrics.contains(&format!("\ncoracle_{name}")), "{name}");
+    }
     let transfer = cluster.post(1, "/v1/shards/0/transfer", r#"{"to":2}"#);
     for (status, body) in [cluster.get(1, "/v1/limits"), transfer] {
         assert!(status == 503 && body.contains("core 0 does not answer"), "{status} {body}");
@@ -418,17 +421,12 @@ fn readiness_names_what_is_missing() {
     locked(&cluster.script).leaders.remove(&ShardId(5));
     locked(&cluster.script).silent = Some((NodeId(1), CoreIndex(1)));
     let deadline = Instant::now() + DEADLINE;
-    let missing = [
-        "core 1 does not answer",
-        "shard 5 has no known leader",
-        "replica of shard 2 has not started",
-    ];
+    let missing = ["core 1 does not answer", "shard 5 has no known leader"];
     loop {
         let (status, body) = cluster.get(1, "/readyz");
         let view: ReadinessView = serde_json::from_str(&body).expect("the documented shape");
         assert_eq!(status == 200, view.ready);
-        let is_named = |part: &&str| view.reasons.iter().any(|reason| reason.contains(part));
-        if missing.iter().all(is_named) {
+        if view.reasons == missing {
             break;
         }
         assert!(Instant::now() < deadline, "{view:?}");
