@@ -49,7 +49,7 @@ pub struct SessionContext<'a> {
 pub struct SessionCounters {
     /// Commands taken.
     pub commands: u64,
-    /// Connections closed for what they sent.
+    /// Connections closed for what they sent, or did not send in time.
     pub protocol_errors: u64,
     /// Commands answered with an error before they reached the engine.
     pub refused: u64,
@@ -59,6 +59,8 @@ pub struct SessionCounters {
     pub late: u64,
     /// Wrong passwords.
     pub wrong_passwords: u64,
+    /// Commands outside of scripts that have left something to chance.
+    pub draws: u64,
 }
 
 /// Totals over all cores of the node, as last published. What is not known yet is zero.

@@ -96,7 +96,7 @@ impl Execution<'_, '_> {
             return *seed as i64;
         }
         // All connections of a turn have the same time.
-        let draws = &mut self.context.scripts.draws;
+        let draws = &mut self.context.counters.draws;
         *draws = draws.wrapping_add(1);
         (self.context.now.monotonic.0 ^ *draws << 40) as i64
     }

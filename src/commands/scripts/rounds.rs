@@ -282,8 +282,6 @@ pub struct Rounds {
     /// While a script runs: what decides for it where something is left to chance. It is the same
     /// in each run, so that the keys which it comes to that way can be read for the next.
     pub seed: Option<u64>,
-    /// How often other commands of this core have left something to chance.
-    pub draws: u64,
     readers: Readers,
     /// An empty store for the next round.
     spare: Option<Box<Store>>,
