@@ -395,7 +395,11 @@ mod tests {
         alone.install(0);
         write(&mut alone, 1..100_000, 2);
         alone.writes.clear();
-        while alone.core.journal.is_installing() {
+        for turn in 0.. {
+            if !alone.core.journal.is_installing() {
+                break;
+            }
+            assert!(turn < 10_000, "the checkpoint stands still");
             alone.write(0);
         }
         let short = alone.writes.iter().filter(|&&bytes| bytes < 64 << 10);
