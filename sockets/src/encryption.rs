@@ -339,7 +339,8 @@ impl Encryption {
                 },
             };
             reader.consume(count);
-            self.decrypted_bytes -= count;
+            // What came in front of a bad record was not counted.
+            self.decrypted_bytes = self.decrypted_bytes.saturating_sub(count);
             sink.room -= count;
         }
         Ok(false)
