@@ -91,6 +91,9 @@ impl Replica {
         let found_at = self.quarantined_at().unwrap_or(now);
         self.quarantine.found = Some((finding, found_at));
         if is_worse {
+            // It will hear of no other leader, and would name this one when that is long gone.
+            let term = self.raw.raft.term;
+            self.raw.raft.become_follower(term, 0);
             self.raw.raft.vote = FORGOTTEN_VOTE;
             self.held_votes.clear();
         }

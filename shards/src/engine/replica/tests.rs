@@ -688,6 +688,17 @@ fn who_has_forgotten_something_answers_no_candidate_that_it_had_kept_waiting() {
     assert_eq!((replica.term(), replica.raw.raft.msgs.len()), (Term(1), 0));
 }
 
+/// Or no recovery would be let through, for the sake of a leader that has stepped down.
+#[test]
+fn who_has_forgotten_something_names_no_leader() {
+    let mut replica = member();
+    assert!(hear(&mut replica, message(MessageType::MsgAppend, 1)));
+    assert_eq!(replica.view().leader, Some(NodeId(2)));
+    let finding = Finding::Forgotten { last: Index(2), acknowledged: Index(3) };
+    with_courier(|courier| _ = replica.quarantine(Nanos(1), finding, courier));
+    assert_eq!(replica.view().leader, None);
+}
+
 #[test]
 fn a_replica_that_cannot_be_salvaged_stays_as_it_was() {
     let (mut replica, mut journal) = (member(), journal_in_memory());
