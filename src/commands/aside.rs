@@ -58,7 +58,7 @@ impl Aside {
         // Who leads what was asked before, and matters again when the whole is sent.
         let port = PortKind::AnyCore;
         let mut connection = Connection::new(0, port, nowhere, ClientSlot::NOBODY, Rc::default());
-        connection.replies.keep_all_strings();
+        connection.replies.set_aside();
         Aside {
             connection,
             settings: RespSettings { version, is_aside: true, ..RespSettings::default() },

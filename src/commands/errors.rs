@@ -30,6 +30,11 @@ pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same s
 /// What is asked in a transaction is more than one can have.
 pub const TRANSACTION_TOO_LARGE: &str = "ERR a transaction has up to 1024 commands and 4 MiB, \
      and no value above 1 MiB, and searches up to 128 MiB of lists";
+/// The same, of all shards together.
+pub const QUEUED_TOO_MUCH: &str = "ERR up to 16 MiB, and 131072 commands or keys, can be queued";
+/// EXEC ends a transaction even so, as it does in Redis.
+pub const EXEC_WITH_ARGUMENTS: &str =
+    "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command";
 /// Each key of a script, or of a command that works like one, is checked and may be written.
 pub const TOO_MANY_KEYS: &str = "ERR scripts, and commands that combine keys, have up to 512 keys";
 /// Short commands of a transaction could take much memory.

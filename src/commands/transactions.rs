@@ -30,7 +30,9 @@ use shards::transaction::{TRANSACTION_BYTES_MAX, TRANSACTION_COMMANDS_MAX};
 
 use crate::commands::render::Shape;
 use crate::commands::scripts::rounds::Program;
-use crate::commands::table::{ALONE, CommandSpec, Group, MOVABLE_KEYS, ONE_SLOT, SCRIPTED, TAKES};
+use crate::commands::table::{
+    ALONE, CommandSpec, Group, MOVABLE_KEYS, ONE_SLOT, READ, SCRIPTED, TAKES,
+};
 use crate::commands::{Execution, describe, errors, resolve, run, scripts, table};
 use crate::session::context::{BufferPool, SessionContext};
 use crate::session::errand::Errand;
@@ -53,6 +55,10 @@ pub struct Transaction {
     /// The requests to carry out, as they came.
     queued: Vec<u8>,
     queued_count: usize,
+    /// A request counts once for each of its keys, and once if it has none.
+    queued_steps: usize,
+    /// Whether one of them needs a leader.
+    needs_leader: bool,
     /// Whether something was asked that could not be queued. Then nothing is carried out.
     is_flawed: bool,
     /// The slots of the keys of WATCHes that have failed. Some libraries do not look at the reply.
@@ -73,6 +79,11 @@ impl Transaction {
         }
         self.queued.extend_from_slice(request);
         self.queued_count += 1;
+    }
+
+    /// Whether any replica could answer it. Expectations are for the log to decide.
+    fn only_reads(&self) -> bool {
+        !self.needs_leader && self.watched_count == 0
     }
 
     /// Whether it watches keys of `slot`. Then that is not redirected, whoever leads: a library
@@ -106,6 +117,8 @@ fn queued_keys(mut requests: &[u8]) -> BTreeSet<Vec<u8>> {
 
 /// Bytes of the requests that a connection may queue.
 const QUEUED_BYTES_MAX: usize = 16 << 20;
+/// Their commands and keys. EXEC runs them all in one turn, before it knows what each shard gets.
+const QUEUED_STEPS_MAX: usize = 128 * TRANSACTION_COMMANDS_MAX;
 /// Most queue no more, and so need not grow with each command.
 const USUAL_QUEUED_BYTES: usize = 256;
 /// Room that is made for requests that may follow, at most, unless doubling makes more.
@@ -145,9 +158,16 @@ pub(super) fn queue(
     spec: Option<&'static CommandSpec>,
     arguments: Arguments<'_>,
 ) {
+    let is_whole = spec.is_some_and(|spec| spec.accepts(arguments.len()));
     match spec.map(|spec| spec.name) {
-        Some("multi" | "exec" | "discard" | "reset" | "quit") => run(execution, spec, arguments),
-        Some("watch") => execution.error("ERR WATCH inside MULTI is not allowed"),
+        Some("exec") if !is_whole => {
+            end(execution);
+            execution.error(errors::EXEC_WITH_ARGUMENTS);
+        }
+        Some("multi" | "exec" | "discard" | "reset" | "quit") if is_whole => {
+            run(execution, spec, arguments)
+        }
+        Some("watch") if is_whole => execution.error("ERR WATCH inside MULTI is not allowed"),
         _ if may_queue(execution, spec, arguments) => {
             let transaction = execution.connection.transaction.get_or_insert_default();
             transaction.queue(execution.request);
@@ -252,25 +272,37 @@ fn may_queue(
             return false;
         }
     };
+    let steps = (spec.keys.of(arguments).count() + counted.len()).max(1);
     let mut keys = spec.keys.of(arguments).chain(counted);
-    let open = execution.connection.transaction.as_ref();
-    let (queued, watched) = open.map_or((0, 0), |open| (open.queued.len(), open.watched_count));
-    if queued + execution.request.len() > QUEUED_BYTES_MAX {
-        execution.error(errors::TRANSACTION_TOO_LARGE);
+    let open = execution.connection.transaction.get_or_insert_default();
+    if open.queued.len() + execution.request.len() > QUEUED_BYTES_MAX
+        || open.queued_steps + steps > QUEUED_STEPS_MAX
+    {
+        execution.error(errors::QUEUED_TOO_MUCH);
         return false;
     }
+    // One that is refused below ends the transaction's hopes anyway.
+    open.queued_steps += steps;
+    open.needs_leader |= needs_leader(spec);
+    open.has_scripts |= runs_as_script(spec);
+    execution.only_reads = open.only_reads();
+    let watched = open.watched_count;
     let may_differ = execution.connection.port() == PortKind::AnyCore && watched == 0;
-    let is_sound = match may_differ && !runs_as_script(spec) {
+    match may_differ && !runs_as_script(spec) {
         true if spec.flags.has(ONE_SLOT) => {
             scripts::shard_of(execution, &keys.collect::<Vec<_>>()).is_some()
         }
         true => keys.all(|key| execution.check_key(key)),
         false => claim(execution, keys).is_ok(),
-    };
-    if is_sound && runs_as_script(spec) {
-        execution.connection.transaction.get_or_insert_default().has_scripts = true;
     }
-    is_sound
+}
+
+/// Whether a transaction with this command is more than a read.
+fn needs_leader(spec: &CommandSpec) -> bool {
+    match KEYLESS.contains(&spec.name) {
+        true => spec.name.ends_with("publish"),
+        false => !spec.flags.has(READ) || runs_as_script(spec),
+    }
 }
 
 /// The shard of `keys`, if they can all belong to the transaction: its slot is theirs from now on.
@@ -321,6 +353,7 @@ pub(super) fn execute(execution: &mut Execution<'_, '_>, _: Arguments<'_>) {
     let slot = transaction.slot.unwrap_or(0);
     let shard = execution.context.cluster.shard_of_slot(slot);
     let may_be_moved = transaction.slot.is_some() && !transaction.is_watching(slot);
+    execution.only_reads = transaction.only_reads();
     if may_be_moved && !execution.check_ownership(slot, shard) {
         return;
     }

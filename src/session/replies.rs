@@ -195,8 +195,8 @@ pub struct ReplyQueue {
     /// Its part in what the connections of this core read together.
     share: Share,
     overflowed: bool,
-    /// Whether it rather overflows than refuse a string.
-    keeps_all_strings: bool,
+    /// Whether its commands [run aside](Self::set_aside).
+    is_aside: bool,
     questions: Questions,
     labor: Labor,
     /// Who may answer the reads that are sent from now on.
@@ -720,6 +720,7 @@ impl ReplyQueue {
         if !is_read
             && (self.order.has_reads(shard) || !self.long_reads.is_empty())
             && !matches!(command.operation, Operation::Stage { .. })
+            && !self.is_aside
         {
             self.protect_reads_from(shard, command, requests);
         }

@@ -85,6 +85,9 @@ fn what_cannot_be_queued_ends_the_transaction_without_effect() {
         ("NONSENSE", "-ERR_unknown_command_'NONSENSE',_with_args_beginning_with:_"),
         ("FLUSHALL", not_allowed),
         ("CLIENT REPLY OFF", not_allowed),
+        ("DISCARD now", "-ERR_wrong_number_of_arguments_for_'discard'_command"),
+        ("MULTI now", "-ERR_wrong_number_of_arguments_for_'multi'_command"),
+        ("WATCH", "-ERR_wrong_number_of_arguments_for_'watch'_command"),
     ] {
         let mut rig = Rig::new(PortKind::AnyCore);
         let lines = [("MULTI", "+OK"), ("INCR k", "+QUEUED"), (command, answer)];
@@ -392,6 +395,52 @@ fn a_core_port_redirects_what_it_does_not_lead_before_it_is_queued() {
     dialogue(&mut rig, &[("EXEC", DISCARDED)]);
     assert!(rig.command(&format!("WATCH {moved}")).starts_with("-MOVED"));
     assert!(rig.sent.is_empty());
+}
+
+#[test]
+fn a_replica_answers_a_transaction_that_only_reads_on_its_core_port_after_readonly() {
+    let mut rig = Rig::new(PortKind::Core);
+    let mut keys = (0..100).map(|number| format!("key{number}"));
+    let is_followed = |key: &String| {
+        let mut is_moved = |mode| {
+            rig.command(mode);
+            rig.command(&format!("GET {key}")).starts_with("-MOVED")
+        };
+        is_moved("READWRITE") && !is_moved("READONLY")
+    };
+    let key = keys.find(is_followed).expect("this core follows something");
+    let get = format!("GET {key}");
+    dialogue(&mut rig, &[("MULTI", "+OK"), (&get, "+QUEUED"), ("PING", "+QUEUED")]);
+    assert_eq!(rig.command("EXEC"), "*2\r\n$-1\r\n+PONG\r\n");
+    let (write, script) = (format!("INCR {key}"), format!("EVAL return(1) 1 {key}"));
+    for other in [&write, &script, "PUBLISH channel message"] {
+        for (first, second) in [(&get[..], other), (other, &get[..])] {
+            rig.sent.clear();
+            let input = format!("MULTI\r\n{first}\r\n{second}\r\nEXEC\r\n");
+            let output = text(&rig.exchange(input.as_bytes()));
+            assert!(output.contains("-MOVED") && output.contains("-EXECABORT"), "{output}");
+            assert!(rig.sent.is_empty());
+        }
+    }
+}
+
+#[test]
+fn an_exec_with_arguments_ends_the_transaction_without_effect() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    dialogue(&mut rig, &[("MULTI", "+OK"), ("INCR k", "+QUEUED")]);
+    assert_eq!(rig.command("EXEC now"), format!("-{}\r\n", errors::EXEC_WITH_ARGUMENTS));
+    dialogue(&mut rig, &[("EXEC", "-ERR_EXEC_without_MULTI"), ("INCR k", ":1")]);
+}
+
+#[test]
+fn more_commands_and_keys_than_a_turn_has_time_for_are_not_queued() {
+    let refusal = format!("-{}\r\n", errors::QUEUED_TOO_MUCH);
+    let half = [&[&b"DEL"[..]][..], &[&b"k"[..]; 1 << 16]].concat();
+    let mut rig = Rig::new(PortKind::AnyCore);
+    dialogue(&mut rig, &[("MULTI", "+OK")]);
+    assert_eq!([rig.request(&half), rig.request(&half)], ["+QUEUED\r\n"; 2]);
+    assert_eq!(rig.command("PING"), refusal);
+    dialogue(&mut rig, &[("EXEC", DISCARDED)]);
 }
 
 /// Commands that write `k`: by themselves, and as scripts do.

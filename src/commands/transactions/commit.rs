@@ -64,6 +64,8 @@ pub(super) fn begin(
     let grows_too_much = |(_, commands)| may_grow_too_much(commands, value_bytes_max);
     if !is_sound || commit.aside.has_errand() {
         execution.error(errors::TRANSACTION_TOO_LARGE);
+    } else if commit.aside.is_overflowed() {
+        execution.error(errors::TOO_MUCH);
     } else if commit.parts.commands(&encoded).any(grows_too_much) {
         execution.error(errors::TRANSACTION_GROWS_TOO_MUCH);
     } else if encoded.is_empty() && commit.progress.calls.is_empty() {

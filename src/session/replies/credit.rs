@@ -35,7 +35,7 @@ impl ReplyQueue {
     fn has_room_for(&self, owed: impl FnOnce() -> usize, bytes: usize) -> bool {
         bytes <= SHORT_BYTES
             || owed() + bytes + RESERVED_BYTES <= self.owed_bytes_max()
-            || self.keeps_all_strings
+            || self.is_aside
     }
 
     /// Whether a read may keep so many bytes of a string. That may be gone when it is asked for
@@ -66,9 +66,10 @@ impl ReplyQueue {
         self.share.lend_all_to_others();
     }
 
-    /// No string is refused from now on: its replies are parts of one, and would be too much
-    /// however often that is asked for.
-    pub fn keep_all_strings(&mut self) {
-        self.keeps_all_strings = true;
+    /// Makes it the queue of commands that run aside from their connection. No string is refused
+    /// from now on: its replies are parts of one, and would be too much however often that is asked
+    /// for. Nor are reads protected from writes, since all of them get whole values.
+    pub fn set_aside(&mut self) {
+        self.is_aside = true;
     }
 }
