@@ -153,6 +153,7 @@ pub struct ClusterMap {
     /// How often in a row each member was found without a link.
     unlinked_looks: Vec<u8>,
     shards: Vec<ShardEntry>,
+    revision: u64,
     descriptions: [OnceCell<Vec<u8>>; Description::COUNT],
 }
 
@@ -172,7 +173,14 @@ impl ClusterMap {
                 ownership: Ownership::Unknown,
             })
             .collect();
-        ClusterMap { layout, cores, unlinked_looks, shards, descriptions: Default::default() }
+        let descriptions = Default::default();
+        ClusterMap { layout, cores, unlinked_looks, shards, revision: 1, descriptions }
+    }
+
+    /// It grows whenever a shard gets a new term or learns who leads it, and is the same wherever
+    /// the same leaders are known.
+    pub fn revision(&self) -> u64 {
+        self.revision
     }
 
     /// The map in some form, which `write` appends unless it is kept.
@@ -248,6 +256,8 @@ impl ClusterMap {
         }
         let ownership = self.ownership_of(shard, view);
         let entry = &mut self.shards[usize::from(shard.0)];
+        let share = |of: LeaderView| of.term.0.wrapping_mul(2) + u64::from(of.leader.is_some());
+        self.revision = self.revision.wrapping_sub(share(entry.view)).wrapping_add(share(view));
         entry.view = view;
         entry.ownership = ownership;
         entry.listed = view.leader.unwrap_or(entry.listed);

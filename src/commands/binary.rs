@@ -268,7 +268,7 @@ pub fn dispatch(
             replies.answer(buffers, |out| echo.body(out, &granted));
         }
         Command::ClusterConfig => {
-            settings.sent_revision = cluster_config::revision(context.cluster);
+            settings.sent_revision = context.cluster.revision();
             let config = cluster_config::cluster_config(context.cluster);
             replies.answer(buffers, |out| echo.body(out, config));
         }
@@ -317,6 +317,8 @@ pub fn must_wait(
         _ => return false,
     };
     let room = connection.replies.room_for_followed(value_bytes_max);
+    // The protocol has no empty key.
+    let key = Some(key).filter(|key| !key.is_empty());
     let has_room = room.is_none_or(|room| connection.replies.room_behind(room, key).is_some());
     connection.must_wait(if has_room { Company::All } else { Company::Nothing })
 }
@@ -514,7 +516,7 @@ fn keyed(
             context.counters.refused += 1;
             context.counters.redirections += 1;
             let status = memcached::Status::NOT_MY_VBUCKET;
-            let revision = cluster_config::revision(context.cluster);
+            let revision = context.cluster.revision();
             let is_known = settings.sent_revision == revision;
             let config = if settings.features.deduplicate_cluster_map && is_known {
                 &[]

@@ -224,6 +224,7 @@ fn push_range(text: &mut String, first: u16, last: u16) {
 /// CLUSTER INFO
 pub(super) fn info(execution: &mut Execution<'_, '_>, _: Arguments<'_>) {
     let cluster = execution.context.cluster;
+    execution.settings.has_surveyed = true;
     let is_lost = |node| cluster.health(node) == Health::Down;
     let without_leader: u16 = cluster
         .shards()

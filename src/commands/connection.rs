@@ -211,14 +211,16 @@ pub(super) fn client_list(execution: &mut Execution<'_, '_>, arguments: Argument
         Some(option) if option.eq_ignore_ascii_case(b"ID") && arguments.len() > 3 => {
             let wanted: Option<Vec<i64>> =
                 arguments.from(3).iter().map(|id| parse_integer(id).filter(|&id| id > 0)).collect();
-            let Some(wanted) = wanted else { return execution.error("ERR Invalid client ID") };
+            let Some(mut wanted) = wanted else { return execution.error("ERR Invalid client ID") };
+            wanted.sort_unstable();
             ids = Some(wanted);
         }
         Some(_) => return execution.error(errors::SYNTAX),
     }
+    execution.settings.has_surveyed = true;
     let mut lines = String::new();
     for client in execution.context.clients.iter().filter(|_| is_any) {
-        if ids.as_ref().is_none_or(|ids| ids.contains(&(client.id as i64)))
+        if ids.as_ref().is_none_or(|ids| ids.binary_search(&(client.id as i64)).is_ok())
             && is_listening.is_none_or(|is_listening| is_listening == client.is_listening())
         {
             client.describe(execution.context.now, &mut lines);

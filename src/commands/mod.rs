@@ -165,9 +165,13 @@ fn room_behind(
 ) -> Option<usize> {
     match spec.group {
         _ if !spec.flags.has(table::WRITE) => Some(room),
-        table::Group::Server => replies.room_behind(room, b""),
-        _ if taking::pops_one_key(spec, arguments) => replies.room_behind(room, arguments.at(2)),
-        _ => spec.keys.of(arguments).try_fold(room, |room, key| replies.room_behind(room, key)),
+        table::Group::Server => replies.room_behind(room, None),
+        _ if taking::pops_one_key(spec, arguments) => {
+            replies.room_behind(room, Some(arguments.at(2)))
+        }
+        _ => {
+            spec.keys.of(arguments).try_fold(room, |room, key| replies.room_behind(room, Some(key)))
+        }
     }
 }
 

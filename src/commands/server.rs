@@ -72,9 +72,15 @@ fn parameters(facts: &ServerFacts, now: Now) -> Vec<(&'static str, String)> {
     ]
 }
 
+/// Every pattern is tried on every parameter.
+const CONFIG_GET_BYTES_MAX: usize = 64 << 10;
+
 /// CONFIG GET pattern \[pattern ...\]
 pub(super) fn config_get(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>) {
     let patterns = arguments.from(2);
+    if execution.request.len() > CONFIG_GET_BYTES_MAX {
+        return execution.error("ERR CONFIG GET takes up to 64 KiB of patterns");
+    }
     let mut found = parameters(execution.context.facts, execution.context.now);
     found.retain(|(name, _)| patterns.iter().any(|pattern| matches_glob(pattern, name.as_bytes())));
     execution.answer(|out, version| {

@@ -53,9 +53,19 @@ pub struct RespSettings {
     pub next_command: NextCommand,
     /// Whether commands run in a transaction or a script, where nobody can wait.
     pub is_aside: bool,
+    /// Whether the last command has gone through all clients or shards.
+    pub has_surveyed: bool,
 }
 
 impl RespSettings {
+    /// Whether other connections come before the next command: thousands of surveys fit into one
+    /// receive.
+    #[inline]
+    fn lets_others_pass(&mut self) -> bool {
+        // It writes nothing for other commands.
+        self.has_surveyed && std::mem::take(&mut self.has_surveyed)
+    }
+
     /// Takes the client for one that nothing is known of.
     pub fn forget_client(&mut self, needs_password: bool) {
         self.next_command = match needs_password {
@@ -155,6 +165,9 @@ impl RespState {
                         break 0;
                     }
                     consumed += length;
+                    if self.settings.lets_others_pass() && consumed < input.len() {
+                        break 0;
+                    }
                 }
                 Ok(Parsed::Ignored { consumed: length } | Parsed::Skipped { consumed: length }) => {
                     consumed += length;

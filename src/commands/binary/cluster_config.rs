@@ -17,15 +17,6 @@ use std::fmt::Write as _;
 
 use crate::cluster_map::{ClusterMap, Description, Member};
 
-/// The revision of `map`: it grows whenever a shard gets a new term or learns who leads it.
-pub fn revision(map: &ClusterMap) -> u64 {
-    map.shards().fold(1, |revision: u64, shard| {
-        let view = map.leader(shard);
-        let step = view.term.0.wrapping_mul(2) + u64::from(view.leader.is_some());
-        revision.wrapping_add(step)
-    })
-}
-
 /// The map as JSON.
 pub fn cluster_config(map: &ClusterMap) -> &[u8] {
     map.described(Description::Vbuckets, |out| *out = describe(map).into_bytes())
@@ -33,7 +24,7 @@ pub fn cluster_config(map: &ClusterMap) -> &[u8] {
 
 fn describe(map: &ClusterMap) -> String {
     let members: Vec<Member> = map.members().collect();
-    let mut text = format!("{{\"rev\":{},\"name\":", revision(map));
+    let mut text = format!("{{\"rev\":{},\"name\":", map.revision());
     quote(&map.layout().name, &mut text);
     let replicas = map.layout().placement.replication() - 1;
     let head = "\"nodeLocator\":\"vbucket\",\"vBucketServerMap\":{\"hashAlgorithm\":\"CRC16\"";
@@ -141,11 +132,11 @@ mod tests {
     #[test]
     fn the_revision_grows_with_every_change_of_a_leader() {
         let mut map = ClusterMap::new(layout(32));
-        let mut last = revision(&map);
+        let mut last = map.revision();
         for (term, leader) in [(1, None), (1, Some(1)), (2, None), (2, Some(3)), (7, Some(1))] {
             map.set_leader(ShardId(3), LeaderView { term: Term(term), leader: leader.map(NodeId) });
-            assert!(revision(&map) > last);
-            last = revision(&map);
+            assert!(map.revision() > last);
+            last = map.revision();
         }
         assert_eq!(parsed(&map)["rev"], last);
     }

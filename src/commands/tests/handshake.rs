@@ -47,7 +47,7 @@ fn a_connection_is_greeted_named_and_left() {
         assert!(info.contains(part), "{part} in {info}");
     }
     assert!(rig.command("CLIENT LIST").contains("id=1 "));
-    assert!(rig.command("CLIENT LIST ID 1 2").contains("id=1 "));
+    assert!(rig.command("CLIENT LIST ID 9 8 7 6 1").contains("id=1 "));
     assert!(!rig.command("CLIENT LIST ID 2").contains("id=1 "));
     assert!(!rig.command("CLIENT LIST TYPE master").contains("id=1 "));
     assert_eq!(rig.exchange(b"QUIT\r\nSET a stolen\r\n"), b"+OK\r\n");
@@ -231,4 +231,21 @@ fn info_has_the_fields_that_tools_parse() {
     assert!(rig.command("INFO everything").contains("# Coracle"));
     assert!(rig.command("TIME").starts_with("*2\r\n$10\r\n1700000000\r\n$1\r\n0\r\n"));
     assert_eq!(rig.command("ROLE"), "*3\r\n$6\r\nmaster\r\n:0\r\n*0\r\n");
+}
+
+#[test]
+fn other_connections_come_between_two_commands_that_go_through_all_clients_or_shards() {
+    for command in ["CLIENT LIST\r\n", "CLUSTER INFO\r\n"] {
+        let mut rig = Rig::new(PortKind::AnyCore);
+        let received = rig.feed(format!("{command}{command}PING\r\nPING\r\n").as_bytes());
+        assert_eq!((received.consumed, received.needed), (command.len(), 0));
+        assert!(rig.exchange(b"").ends_with(b"+PONG\r\n+PONG\r\n"));
+    }
+}
+
+#[test]
+fn config_get_tries_no_more_patterns_than_take_a_moment() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    assert_eq!(rig.request(&[b"CONFIG", b"GET", &[b'?'; 60 << 10]]), "*0\r\n");
+    assert!(rig.request(&[b"CONFIG", b"GET", &[b'?'; 64 << 10]]).starts_with("-ERR"));
 }

@@ -8,15 +8,21 @@
 //! Invariant: of the reads in the ring, all but the newest `unchained` are in their chains. A chain
 //! may lead on to slots that are not of it, since numbers are used again; it leaves none out.
 
+use std::hash::BuildHasher as _;
+use std::sync::LazyLock;
+
 use ahash::RandomState;
 
 use super::ReplyQueue;
 
 /// Chains that a connection begins with.
 const CHAINS_MIN: usize = 16;
-/// No secret: who makes keys collide gets a look at each of the 1,024 slots for a write, which is
-/// less than other commands cost.
-const HASHER: RandomState = RandomState::with_seeds(1, 2, 3, 4);
+/// Its seed is secret: who made keys collide would get a look at 1,024 slots for each key of a DEL.
+static HASHER: LazyLock<RandomState> = LazyLock::new(|| {
+    // Tests count what is passed by.
+    let seed = if cfg!(test) { 1 } else { std::hash::RandomState::new().hash_one(()) };
+    RandomState::with_seeds(seed, 2, 3, 4)
+});
 
 /// See the module's description.
 #[derive(Debug, Default)]

@@ -73,10 +73,10 @@ impl ReplyQueue {
         Some(room.max(HARMLESS_BYTES / value_bytes_max)).filter(|&room| last >= room)
     }
 
-    /// What is left of that `room` behind a write of `key`, or of every key if it is empty. `None`
+    /// What is left of that `room` behind a write of `key`, or of every key without one. `None`
     /// if it is not enough.
     #[inline(never)]
-    pub fn room_behind(&mut self, room: usize, key: &[u8]) -> Option<usize> {
+    pub fn room_behind(&mut self, room: usize, key: Option<&[u8]>) -> Option<usize> {
         let mut count = 0;
         self.visit_unfollowed(key, |_, _| count += 1);
         room.checked_sub(count)
@@ -98,16 +98,17 @@ impl ReplyQueue {
                 }
             }
             Operation::Expect { .. } => {}
+            Operation::Flush | Operation::Limit { .. } => self.protect_reads(shard, None, requests),
             Operation::TakeOver { from, how } if how.removes => {
-                self.protect_reads(shard, write.key, requests);
-                self.protect_reads(shard, from, requests);
+                self.protect_reads(shard, Some(write.key), requests);
+                self.protect_reads(shard, Some(from), requests);
             }
-            _ => self.protect_reads(shard, write.key, requests),
+            _ => self.protect_reads(shard, Some(write.key), requests),
         }
     }
 
-    /// The same for reads of `key`, or of every key if it is empty.
-    fn protect_reads(&mut self, shard: ShardId, key: &[u8], requests: &mut RequestBatch) {
+    /// The same for reads of `key`, or of every key without one.
+    fn protect_reads(&mut self, shard: ShardId, key: Option<&[u8]>, requests: &mut RequestBatch) {
         self.visit_unfollowed(key, |queue, offset| {
             let slot = &mut queue.slots[offset];
             if let Some(partial) = slot.partial.as_mut().filter(|_| slot.shard == shard) {
@@ -121,16 +122,15 @@ impl ReplyQueue {
 
     /// Gives `visit` the offset of each read of `key` that no write has followed.
     #[inline]
-    fn visit_unfollowed(&mut self, key: &[u8], mut visit: impl FnMut(&mut Self, usize)) {
-        if key.is_empty() {
-            // A whole shard, or the one key without bytes, which is as rare.
+    fn visit_unfollowed(&mut self, key: Option<&[u8]>, mut visit: impl FnMut(&mut Self, usize)) {
+        let Some(key) = key else {
             for offset in 0..self.slots.len() {
                 if self.slots[offset].partial.is_some_and(|partial| !partial.is_followed) {
                     visit(self, offset);
                 }
             }
             return;
-        }
+        };
         let mut next = self.newest_read(key);
         while let Some(offset) = next {
             let slot = &self.slots[offset];

@@ -251,3 +251,20 @@ fn a_value_that_has_come_whole_is_not_lost_for_want_of_room_for_its_start() {
     let expected = format!("{}${bytes}\r\n", "$5\r\nshort\r\n".repeat(8));
     assert!(rig.exchange(b"").starts_with(expected.as_bytes()));
 }
+
+#[test]
+fn a_write_of_the_key_without_bytes_follows_reads_of_that_key_alone_and_a_flush_those_of_all() {
+    for (write, expected) in [("DEL \"\"", [true, false]), ("FLUSHALL", [true, true])] {
+        let mut rig = Rig::new(PortKind::AnyCore);
+        let shard_of = |key: &str| rig.cluster.shard_of_key(key.as_bytes());
+        let mut keys = (0..1_000).map(|number| number.to_string());
+        let other = keys.find(|key| shard_of(key) == shard_of("")).expect("one of its shard");
+        rig.feed(format!("GET \"\"\r\nGET {other}\r\n{write}\r\n").as_bytes());
+        let is_whole = |place: usize| {
+            let encoded = rig.requests.command_bytes(&rig.requests.requests()[place]);
+            let (read, _) = Command::decode(encoded).expect("a command");
+            matches!(read.operation, Operation::Get { .. })
+        };
+        assert_eq!([0, 1].map(is_whole), expected, "{write}");
+    }
+}
