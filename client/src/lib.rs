@@ -10,9 +10,9 @@
 //! TLS and with a password where they want that ([`Access`]). Not here: commands on several keys.
 //!
 //! A node that is stopped by SIGTERM says goodbye by closing its connections in order, and has not
-//! done what it has not answered. [`Client`] does not rely on that, since a server that crashes can
-//! end a connection in the same way. So it is not one of the clients that see no error then: a
-//! write that was sent and not answered ends as *unknown*.
+//! done what it has not answered. [`Client`] does not rely on that, since a proxy can end a
+//! connection in the same way. So it is not one of the clients that see no error then: a write that
+//! was sent and not answered ends as *unknown*.
 
 mod access;
 mod address;

@@ -9,7 +9,7 @@
 //! A connection ends in one of two ways. *Finished*: its session wants to close, or the client or
 //! the server ended the input, and all replies were written; it [lingers](super::linger) until they
 //! have arrived. *Broken*: the socket failed, or the client did not keep a deadline; it is closed
-//! at once.
+//! at once. If the process ends first, however that comes, the kernel resets the connection.
 //!
 //! Invariants: one task reads, and it alone removes the connection from the table. `in_flight`
 //! is the number of requests pushed for this connection whose replies have not come.
@@ -364,8 +364,8 @@ impl Client {
     /// connection, since an end in order would say that what was not answered was not done.
     pub fn abandon(&self) -> bool {
         let is_owed = !self.is_finished();
-        if is_owed {
-            self.stream.reset_on_close();
+        if !is_owed {
+            self.stream.end_in_order_on_close();
         }
         is_owed
     }
@@ -906,6 +906,9 @@ pub async fn serve_client(shared: Rc<Shared>, id: ConnectionId, stream: Rc<Strea
     // Before it lingers: a message would fail to be sent then, and break the connection off.
     while !shared.stop_listening(id) {
         yield_now().await;
+    }
+    if lingers || !shared.stopping.get() {
+        stream.end_in_order_on_close();
     }
     if lingers {
         linger(&stream).await;

@@ -529,7 +529,11 @@ impl Shared {
             Some((state.open_client(stream.clone(), port, addresses)?, stream))
         });
         match opened {
-            Some((id, stream)) => spawn(serve_client(self.clone(), id, stream)),
+            Some((id, stream)) => {
+                // A process that is killed must not seem to have answered all that it has done.
+                stream.reset_on_close();
+                spawn(serve_client(self.clone(), id, stream));
+            }
             None => {
                 state.counters.connections_refused += 1;
                 state.seats.leave();

@@ -344,6 +344,11 @@ impl Stream {
         let _ = self.socket.set_linger(Some(Duration::ZERO));
     }
 
+    /// Takes [`Stream::reset_on_close`] back.
+    pub fn end_in_order_on_close(&self) {
+        let _ = self.socket.set_linger(None);
+    }
+
     /// The other end's address, while there is one.
     pub fn peer_address(&self) -> Option<SocketAddr> {
         self.socket.peer_addr().ok()?.as_socket()

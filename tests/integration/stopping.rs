@@ -77,8 +77,8 @@ fn a_core_without_clients_stays_for_the_requests_of_another() {
     assert_eq!((0..COUNTERS).map(sum).sum::<i64>(), answered as i64, "done, and answered");
 }
 
-#[test]
-fn a_connection_with_writes_of_unknown_fate_gets_no_goodbye() {
+/// Checks what a client sees whose writes wait for a majority while `end` ends its node.
+fn check_reset(end: impl FnOnce(&mut Cluster)) {
     let extra = ["--request-deadline", "60s"].map(String::from).to_vec();
     let mut cluster = Cluster::start(Shape { extra, ..Shape::default() });
     let mut client = cluster.resp(1, 7400);
@@ -87,7 +87,17 @@ fn a_connection_with_writes_of_unknown_fate_gets_no_goodbye() {
     }
     client.send(&[b"PING\r\n", &increments()[..]].concat()).expect("sent");
     assert_eq!(client.receive().expect("the node has read it").text(), "PONG");
-    assert!(cluster.terminate(1, DEADLINE));
+    end(&mut cluster);
     let end = (0..COUNTERS).find_map(|_| client.receive().err());
     assert_eq!(end.map(|error| error.kind()), Some(ErrorKind::ConnectionReset));
+}
+
+#[test]
+fn a_connection_with_writes_of_unknown_fate_gets_no_goodbye() {
+    check_reset(|cluster| assert!(cluster.terminate(1, DEADLINE)));
+}
+
+#[test]
+fn a_node_that_is_killed_says_no_goodbye() {
+    check_reset(|cluster| cluster.kill(1));
 }
