@@ -778,7 +778,7 @@ impl Replica {
             self.claims.note_proposed(&gathered);
             let touches = self.touches_to_propose();
             let data = gathered.builder.finish(Opening {
-                stamp: self.clock.running(now),
+                stamp: self.next_stamp(now),
                 touches: &touches,
                 key_secret: self.store.wants_key_secret().then_some(self.key_secret),
             });

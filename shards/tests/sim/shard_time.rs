@@ -3,8 +3,8 @@
 //! Clocks step by an hour and by thirty days, at the leader, at followers or everywhere, before a
 //! key is written or while it lives, and leaders change between nodes whose clocks differ by an
 //! hour. A key lives its time to live and at most a hundredth and a second more. An absolute
-//! deadline is a point of shard time, which began with the first leader's wall clock: a step moves
-//! it for nobody, and no leader reaches it before its time. No restart makes it late.
+//! deadline is a point of shard time, which began with a wall clock at the first write: a step
+//! moves it for nobody, and no leader reaches it before its time. No restart makes it late.
 //!
 //! The nodes' monotonic clocks run as the world's does; how they drift is drawn by the seeds.
 
@@ -349,4 +349,14 @@ fn a_follower_that_catches_up_with_an_idle_shard_learns_the_time() {
     stage.world.boot(NodeId(3));
     stage.pass(2 * SECOND).expect("no violation");
     check_on_time("behind two that were away", &mut stage, 2);
+}
+
+#[test]
+fn a_wall_clock_that_is_put_right_before_the_first_write_leaves_no_trace() {
+    for skew_ms in STEPS_MS {
+        let mut stage = settled(&[skew_ms, 0, 0]);
+        step_clocks(&mut stage, &[1], -skew_ms);
+        stage.pass(SECOND).expect("no violation");
+        check_on_time(&format!("{skew_ms} ms at the start"), &mut stage, 1);
+    }
 }

@@ -101,6 +101,16 @@ impl Replica {
         self.store.stamp() > Millis(0) || self.log.last_unapplied_stamp().is_some()
     }
 
+    /// The stamp of an entry that is proposed now. The first of a shard is the wall clock's: that
+    /// may have been put right since this replica started, and nothing counts from its time yet.
+    #[inline]
+    pub(super) fn next_stamp(&mut self, now: Now) -> Millis {
+        if !self.knows_a_stamp() {
+            self.clock.restore(Millis(0), now);
+        }
+        self.clock.running(now)
+    }
+
     /// Adds the time to the votes that are about to leave. All entries must be in the log.
     pub(super) fn tell_time(&mut self, now: Now) {
         if !self.raw.raft.msgs.iter().any(is_vote) || !self.knows_a_stamp() {
