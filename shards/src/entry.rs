@@ -502,6 +502,17 @@ mod tests {
         }
     }
 
+    #[test]
+    fn an_entry_has_few_sums_that_may_each_read_a_megabyte_of_digits() {
+        let operation = Operation::IncrementFloat { delta: 1.0 };
+        let write = encoded(&Command { key: b"key", operation });
+        let mut builder = EntryBuilder::new();
+        while builder.has_room_for(&write) {
+            builder.push(&write);
+        }
+        assert_eq!(builder.len(), 64);
+    }
+
     fn encoded(command: &Command<'_>) -> Vec<u8> {
         let mut bytes = Vec::new();
         command.encode(&mut bytes);

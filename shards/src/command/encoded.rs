@@ -144,6 +144,9 @@ const SEARCH_LABOR: usize = 256;
 const AREA_LABOR: usize = 2 * SEARCH_LABOR;
 /// What a read of any number of elements counts for. Most have few, and only one replica answers.
 const ELEMENTS_LABOR: usize = 32;
+/// A sum of floating-point numbers reads all digits, half a millisecond for a megabyte of them, and
+/// leaves them for the next if they come to infinity. Hardly any has so many.
+const FLOAT_LABOR: usize = 32;
 /// So many bytes by which a string grows take as long as an element.
 const BYTES_PER_LABOR: usize = 4 << 10;
 
@@ -165,6 +168,7 @@ impl Weight {
             Some(&(TAKE_OVER | CHANGE | OVERWRITE | SET_BIT | ALTER)) => {
                 Weight { steps: 1, labor: labor_of(encoded) }
             }
+            Some(&INCREMENT_FLOAT) => Weight { steps: 1, labor: FLOAT_LABOR },
             Some(&TRANSACTION) => Weight::of_transaction(behind_head(encoded)),
             _ => Weight { steps: 1, labor: 0 },
         }

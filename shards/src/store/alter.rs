@@ -39,6 +39,7 @@ impl Store {
     /// See [`Operation::IncrementFloat`](crate::command::Operation::IncrementFloat).
     pub(super) fn increment_float(&mut self, target: Target<'_>, delta: f64) -> Effect {
         let current = target.found.map(|entry| self.entries.get(entry).value());
+        self.handled_bytes += current.map_or(0, <[u8]>::len) as u64;
         match float_sum(current, delta) {
             Err(status) => self.refuse(target, status, OldValue::Drop),
             Ok(text) => {

@@ -376,6 +376,17 @@ fn a_copy_drives_out_what_was_not_used_and_not_its_source() {
     assert_eq!(bench.order()[..2], ["copy", "set"]);
 }
 
+#[test]
+fn a_sum_that_is_refused_counts_for_the_digits_that_it_has_read() {
+    let mut bench = Bench::new(64 << 20);
+    let mut digits = [b'9'; 200];
+    digits[199] = b'x';
+    bench.apply("number", Operation::Overwrite { offset: 0, value: &digits });
+    let before = bench.store.handled_bytes();
+    let sum = bench.apply("number", Operation::IncrementFloat { delta: 1.0 });
+    assert_eq!((sum.status, bench.store.handled_bytes() - before), (Status::NotANumber, 200));
+}
+
 /// A turn applies as much as this says, and hears nobody meanwhile.
 #[test]
 fn a_change_of_a_long_collection_counts_for_the_segments_that_it_comes_by() {
