@@ -21,6 +21,8 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, Read as _, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{Access, AtFlags, CWD};
+use rustix::io::Errno;
 use shards::wal::current_layout;
 
 use super::{number_in, sync_directory};
@@ -155,7 +157,7 @@ impl DataDirectory {
         &self.path
     }
 
-    /// The layout that counts, if there is one. What moves and crashes have left is removed.
+    /// The layout that counts, if there is one. Those that were not completed are removed.
     ///
     /// # Errors
     /// If the directory cannot be read or cleaned.
@@ -173,7 +175,6 @@ impl DataDirectory {
         }
         let current = current_layout(complete.keys().copied());
         let last = current.and_then(|number| complete.remove_entry(&number));
-        rest.extend(complete.into_values());
         // The name of the one that counts may not be durable yet.
         sync_directory(&self.path).map_err(self.failed(&self.path))?;
         for path in rest {
@@ -182,6 +183,22 @@ impl DataDirectory {
         let Some((number, path)) = last else { return Ok(None) };
         let cores = self.core_count(&path)?;
         Ok(Some(Layout { number, cores, path }))
+    }
+
+    /// Removes the layouts that a move to `layout` has left. Its logs must be known to be this
+    /// node's: they might have been copied here, beside the true ones.
+    ///
+    /// # Errors
+    /// If the directory cannot be read or cleaned.
+    pub fn remove_layouts_before(&self, layout: &Layout) -> Result<(), DataDirectoryError> {
+        for entry in fs::read_dir(&self.path).map_err(self.failed(&self.path))? {
+            let entry = entry.map_err(self.failed(&self.path))?;
+            let number = number_in(&entry.file_name().to_string_lossy(), "logs-", "");
+            if number.is_some_and(|number| number < layout.number) {
+                fs::remove_dir_all(entry.path()).map_err(self.failed(&entry.path()))?;
+            }
+        }
+        Ok(())
     }
 
     /// Number of cores of the layout at `path`. A file that says nothing sensible is no reason to
@@ -249,13 +266,26 @@ impl DataDirectory {
     /// Makes the directory of a core's log, if it is missing, as after it was set aside.
     ///
     /// # Errors
-    /// If it cannot be made.
+    /// If it cannot be made, or it or a file in it may not be written: its core would fall silent.
     pub fn ensure_core(&self, layout: &Layout, core: u16) -> Result<(), DataDirectoryError> {
         let path = layout.core(core);
         match fs::create_dir(&path) {
             Ok(()) => sync_directory(&layout.path).map_err(self.failed(&layout.path)),
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                self.check_writable(&path)?;
+                fs::read_dir(&path).map_err(self.failed(&path))?.try_for_each(|entry| {
+                    self.check_writable(&entry.map_err(self.failed(&path))?.path())
+                })
+            }
             Err(error) => Err(self.failed(&path)(error)),
+        }
+    }
+
+    fn check_writable(&self, path: &Path) -> Result<(), DataDirectoryError> {
+        match rustix::fs::accessat(CWD, path, Access::WRITE_OK, AtFlags::EACCESS) {
+            Err(error @ (Errno::ACCESS | Errno::ROFS)) => Err(self.failed(path)(error.into())),
+            // Some sandboxes refuse the question itself.
+            _ => Ok(()),
         }
     }
 
@@ -369,6 +399,40 @@ mod tests {
     }
 
     #[test]
+    fn a_log_that_may_not_be_written_is_refused() {
+        use std::os::unix::fs::PermissionsExt as _;
+        let permit = |path: &Path, mode| {
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("our own");
+        };
+        let directory = tempfile::tempdir().expect("a directory");
+        let data = open(directory.path());
+        let layout = complete(&data, 1, 1);
+        let (home, segment) = (layout.core(0), layout.core(0).join("segment"));
+        fs::write(&segment, b"").expect("a file");
+        [directory.path(), &layout.path].into_iter().for_each(|above| permit(above, 0o755));
+        for (modes, refused) in [
+            ((0o777, 0o666), None),
+            ((0o777, 0o444), Some(&segment)),
+            ((0o555, 0o666), Some(&home)),
+        ] {
+            permit(&home, modes.0);
+            permit(&segment, modes.1);
+            // Root may write anything.
+            let as_nobody = || {
+                // SAFETY: it takes a number, and concerns only this thread.
+                unsafe { libc::setfsuid(65_534) };
+                data.ensure_core(&layout, 0)
+            };
+            let outcome = std::thread::scope(|scope| scope.spawn(as_nobody).join());
+            permit(&home, 0o755);
+            match outcome.expect("no panic") {
+                Err(DataDirectoryError::Io { at, .. }) => assert_eq!(Some(&at), refused),
+                other => assert!(other.is_ok() && refused.is_none(), "{other:?}"),
+            }
+        }
+    }
+
+    #[test]
     fn the_highest_complete_layout_counts_and_the_rest_is_removed() {
         let directory = tempfile::tempdir().expect("a directory");
         let data = open(directory.path());
@@ -377,7 +441,8 @@ mod tests {
         let ten = complete(&data, 10, 3);
         data.begin_layout(11, 4).expect("a layout");
         fs::create_dir(directory.path().join("damaged-9-0-1")).expect("a directory");
-        assert_eq!(data.layout().expect("readable"), Some(ten));
+        assert_eq!(data.layout().expect("readable"), Some(ten.clone()));
+        data.remove_layouts_before(&ten).expect("writable");
         assert_eq!(names(directory.path()), ["damaged-9-0-1", "lock", "logs-10"]);
     }
 

@@ -120,6 +120,7 @@ pub fn recover(data: &DataDirectory, engine: &CoreConfig) -> Result<NodeLogs, Re
     };
     loop {
         let (found, log_bytes) = read_layout(data, &layout, engine)?;
+        data.remove_layouts_before(&layout)?;
         if layout.cores == engine.cores && is_at_home(&found, engine) {
             let cores = found.into_iter().zip(0..).map(|(recovered, core)| CoreLog {
                 directory: layout.core(core),

@@ -331,6 +331,8 @@ fn a_log_that_was_cut_short_is_set_aside_and_its_core_starts_empty() {
 fn the_logs_of_another_cluster_are_refused_and_left_alone() {
     let directory = tempfile::tempdir().expect("a directory");
     let data = begun_logs(directory.path(), 1);
+    let lower = directory.path().join("logs-1");
+    fs::create_dir(&lower).expect("a directory");
     let error = recover(&data, &engine(1, 5)).expect_err("another number of shards");
     assert!(matches!(error, RecoveryError::Foreign { .. }), "{error}");
     let line = error.to_string();
@@ -338,7 +340,9 @@ fn the_logs_of_another_cluster_are_refused_and_left_alone() {
         assert!(line.contains(part), "{line}");
     }
     assert!(!line.contains("--data-dir"), "an empty directory would be an empty node: {line}");
+    assert!(lower.exists(), "it may be the node's own");
     recover(&data, &engine(1, 4)).expect("the log is as it was");
+    assert!(!lower.exists());
 }
 
 #[test]
