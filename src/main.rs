@@ -13,6 +13,7 @@ mod core_loop;
 mod disk;
 mod durations;
 mod logging;
+mod memory_limit;
 mod mesh;
 mod net;
 mod node;

@@ -32,6 +32,7 @@ use crate::core_loop::{self, CorePorts, CoreStart, NodeBoard, Seats};
 use crate::disk::data_directory::DataDirectory;
 use crate::disk::recovery::{self, CoreLog, NodeLogs, RecoveryError};
 use crate::disk::room::{self, Shortfall};
+use crate::memory_limit;
 use crate::mesh;
 use crate::net::clock;
 use crate::net::listener::{Listener, Sharing};
@@ -62,7 +63,15 @@ pub enum NodeError {
     /// The control thread could not be started.
     #[error(transparent)]
     Control(#[from] ControlError),
-    /// A core could not be started, or ended by itself.
+    /// A core could not be started.
+    #[error("core {core} cannot start: {source}")]
+    CoreStart {
+        /// Which.
+        core: u16,
+        /// Why.
+        source: ExecutorError,
+    },
+    /// A core ended by itself.
     #[error("core {core} cannot run: {reason}")]
     Core {
         /// Which.
@@ -111,7 +120,10 @@ pub fn run_with(
     };
     let logs = match &data {
         Some(data) => recover(data, &config)?.cores.into_iter().map(Some).collect(),
-        None => (0..cores).map(|_| None).collect(),
+        None => {
+            warn_of_small_memory(config.memory_bytes);
+            (0..cores).map(|_| None).collect()
+        }
     };
     let ports = bind(&config)?;
     let listener = control::listen(&config)?;
@@ -177,13 +189,27 @@ fn recover(data: &DataDirectory, config: &NodeConfig) -> Result<NodeLogs, Startu
         milliseconds = began.elapsed().as_millis() as u64,
         "recovered"
     );
-    warn_of_small_disk(&logs, config);
+    // The limits are replicated state, and may have been changed since the cluster was new.
+    let memory_bytes = if logs.replicas() == 0 { config.memory_bytes } else { logs.limit_bytes() };
+    warn_of_small_memory(memory_bytes);
+    warn_of_small_disk(&logs, config, memory_bytes);
     Ok(logs)
 }
 
-fn warn_of_small_disk(logs: &NodeLogs, config: &NodeConfig) {
-    // The limits are replicated state, and may have been changed since the cluster was new.
-    let memory_bytes = if logs.replicas() == 0 { config.memory_bytes } else { logs.limit_bytes() };
+fn warn_of_small_memory(memory_bytes: u64) {
+    let allowed_bytes = memory_limit::allowed_bytes();
+    let needed_bytes = memory_bytes.saturating_add(memory_bytes / 2);
+    if allowed_bytes < needed_bytes {
+        tracing::warn!(
+            allowed_bytes,
+            needed_bytes,
+            "this process may not take the memory that a full cache needs, and all nodes would be \
+             killed at about the same time: give it more, or the cache less"
+        );
+    }
+}
+
+fn warn_of_small_disk(logs: &NodeLogs, config: &NodeConfig, memory_bytes: u64) {
     let directories: Vec<_> = logs.cores.iter().map(|core| core.directory.as_path()).collect();
     let shards = config.placement().replicas_per_node_max();
     if let Some(Shortfall { room_bytes, needed_bytes }) =
@@ -364,9 +390,9 @@ fn start_cores(
         };
         match start_core(&settings, start) {
             Ok(core) => running.push(core),
-            Err(error) => {
+            Err(source) => {
                 stop_cores(senders, running);
-                return Err(NodeError::Core { core: core as u16, reason: error.to_string() });
+                return Err(NodeError::CoreStart { core: core as u16, source });
             }
         }
     }

@@ -100,7 +100,7 @@ fn dispatch(
             logging::init(&config.log, config.log_format);
             serve(config).map_err(|error| match error {
                 NodeError::Core { .. } => CommandError::Failed(error.to_string()),
-                NodeError::Startup(_) | NodeError::Control(_) => {
+                NodeError::Startup(_) | NodeError::Control(_) | NodeError::CoreStart { .. } => {
                     CommandError::NotBegun(error.to_string())
                 }
             })

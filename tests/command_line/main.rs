@@ -222,6 +222,35 @@ fn operators_see_and_move_leaders_from_any_node() {
 }
 
 #[test]
+fn a_demo_whose_node_dies_during_the_load_fails_and_says_so() {
+    let _turn = turn();
+    let mut demo = coracle(&["demo", "--exit", "--seconds=1", "--cores=1", "--shards=6"])
+        .arg(format!("--port={}", port_base()))
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("the binary runs");
+    let out = BufReader::new(demo.stdout.take().expect("a pipe"));
+    for line in out.lines().map_while(Result::ok).filter(|line| line.contains("node 2 serves")) {
+        let process = line.split_once("(process ").expect("its process").1.trim_end_matches(')');
+        signal(process.parse().expect("a process id"), libc::SIGKILL);
+    }
+    let output = demo.wait_with_output().expect("it ends");
+    let said = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{said}");
+    assert!(said.contains("node 2 has ended: signal 9"), "{said}");
+}
+
+#[test]
+fn a_demo_whose_nodes_refuse_a_setting_has_not_begun() {
+    let _turn = turn();
+    let demo = run(&["demo", "--exit", "--memory=1MiB", "--port", &port_base().to_string()]);
+    let said = text(&demo.stderr);
+    assert_eq!(demo.status.code(), Some(2), "{said}");
+    assert!(said.contains("`memory`"), "{said}");
+}
+
+#[test]
 fn a_port_in_use_is_said_with_the_flag_that_changes_it() {
     // A port the system hands out could be in use on another of the demo's addresses.
     let port = port_base().to_string();

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 use super::DemoOptions;
-use crate::cli::CommandError;
+use crate::cli::{CommandError, NOT_BEGUN};
 use crate::config::ENVIRONMENT_PREFIX;
 use crate::control::fetch::Caller;
 use crate::control::{DRAIN_DEADLINE, STOP_DEADLINE};
@@ -155,7 +155,8 @@ impl Cluster {
                 };
                 if Instant::now() >= deadline {
                     let node = &self.nodes[position];
-                    return Err(node.failure(&format!("is not ready: {last}")));
+                    let report = node.report(&format!("is not ready: {last}"));
+                    return Err(CommandError::Failed(report));
                 }
                 tokio::time::sleep(LOOK_PERIOD).await;
             }
@@ -164,10 +165,14 @@ impl Cluster {
     }
 
     /// Fails if a node has ended.
-    fn check_alive(&mut self) -> Result<(), CommandError> {
+    pub fn check_alive(&mut self) -> Result<(), CommandError> {
         for node in &mut self.nodes {
             if let Some(status) = node.look() {
-                return Err(node.failure(&format!("has ended: {}", describe(status))));
+                let report = node.report(&format!("has ended: {}", describe(status)));
+                return Err(match status.code() == Some(i32::from(NOT_BEGUN)) {
+                    true => CommandError::NotBegun(report),
+                    false => CommandError::Failed(report),
+                });
             }
         }
         Ok(())
@@ -265,12 +270,12 @@ impl Node {
         }
     }
 
-    /// An error with the end of the node's log.
-    fn failure(&self, what: &str) -> CommandError {
+    /// What is wrong with it, with the end of its log.
+    fn report(&self, what: &str) -> String {
         let log = std::fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
         let tail = lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n  ");
-        CommandError::Failed(format!("node {} {what}\n  {tail}", self.id))
+        format!("node {} {what}\n  {tail}", self.id)
     }
 }
 

@@ -57,7 +57,7 @@ pub struct DemoOptions {
 impl DemoOptions {
     /// Cores of each node. Two at least, even on one CPU, so that there is something to see.
     pub fn cores_per_node(&self) -> u16 {
-        let share = cpus::available().len() / usize::from(self.nodes);
+        let share = cpus::busy() / usize::from(self.nodes);
         self.cores.unwrap_or(share.clamp(2, 8) as u16)
     }
 }
@@ -104,6 +104,9 @@ async fn session(cluster: &mut Cluster, options: &DemoOptions) -> Result<(), Com
         writeln!(out, "\nLoad for {} s, straight to the leaders ..", options.seconds)?;
         let show = |line: &str| Ok(writeln!(io::stdout(), "  {line}")?);
         let report = load::run(&cluster.data_addresses(), options.seconds, show).await?;
+        if options.exit {
+            cluster.check_alive()?;
+        }
         write!(out, "\n{}{}", leadership(cluster).await?, report.render())?;
         if report.errors.protocol > 0 {
             let count = report.errors.protocol;
