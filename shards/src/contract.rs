@@ -341,8 +341,15 @@ pub enum Event {
     /// This core's replica is not what it should be: it serves nobody any more, and is rebuilt as
     /// soon as the others can spare it.
     Quarantined(ShardId, Finding),
+    /// It has come back so from its log.
+    StillQuarantined(ShardId, Finding),
     /// This core's replica was given up, and comes back empty under a new id, to be filled.
     GivenUp(ShardId),
+    /// This core's replica was given up for a recovery that this node has told of.
+    Succeeded(ShardId, NodeId),
+    /// This node leads a shard that was formed apart from this core's replica, which keeps what it
+    /// holds and waits for an operator.
+    Foreign(ShardId, NodeId),
     /// It is a voter again, so long after something was found.
     Rebuilt(ShardId, Nanos),
     /// Replicas of a shard that this core leads differ.

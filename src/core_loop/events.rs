@@ -4,7 +4,7 @@
 //! each shard are at the level of debugging.
 
 use shards::contract::{Difference, Event};
-use shards::ids::{CoreIndex, ShardId};
+use shards::ids::{CoreIndex, NodeId, ShardId};
 
 use super::state::State;
 use crate::cluster_map::ClusterMap;
@@ -124,12 +124,16 @@ fn take_event(
         Event::RecoverRefused(shard, reason) => {
             tracing::warn!(%shard, reason, "does not go on from this replica alone");
         }
-        Event::Quarantined(shard, finding) => {
+        Event::Quarantined(shard, finding) | Event::StillQuarantined(shard, finding) => {
             tracing::error!(%shard, %finding, "the replica serves nobody any more");
         }
         Event::GivenUp(shard) => {
             tracing::warn!(%shard, "the replica was given up, to be filled anew");
         }
+        Event::Succeeded(shard, node) => {
+            tracing::warn!(%shard, %node, "the shard was recovered elsewhere: its replica is gone");
+        }
+        Event::Foreign(shard, node) => tell_of_stranger(shard, node),
         Event::Rebuilt(shard, lasted) => {
             let milliseconds = lasted.0 / 1_000_000;
             tracing::warn!(%shard, milliseconds, "the replica was rebuilt");
@@ -139,6 +143,15 @@ fn take_event(
             tracing::error!(%shard, reason, "the replica stopped for good");
         }
     }
+}
+
+fn tell_of_stranger(shard: ShardId, node: NodeId) {
+    tracing::error!(
+        %shard,
+        %node,
+        "that node leads this shard with the data of another life of the cluster: start all nodes \
+         with data directories that belong together, or empty this one"
+    );
 }
 
 /// The replicas of a shard that is led here hold different things.

@@ -154,6 +154,33 @@ fn a_node_without_its_disk_is_filled_by_the_others() {
 }
 
 #[test]
+fn a_node_keeps_its_data_beside_others_that_have_begun_anew_without_theirs() {
+    let mut cluster = Cluster::start(shape());
+    let keys = write_until(&mut cluster, "mounted", 1_000, kill_all);
+    let unmounted = |cluster: &Cluster, node| cluster.data_path(node).with_extension("unmounted");
+    for node in 1..=3 {
+        std::fs::rename(cluster.data_path(node), unmounted(&cluster, node)).expect("a directory");
+    }
+    start_all(&mut cluster);
+    let mount = |cluster: &mut Cluster, node| {
+        cluster.kill(node);
+        std::fs::remove_dir_all(cluster.data_path(node)).expect("a directory");
+        std::fs::rename(unmounted(cluster, node), cluster.data_path(node)).expect("a directory");
+        cluster.start_node(node);
+    };
+    mount(&mut cluster, 1);
+    cluster.wait("it has said so of each shard", DEADLINE, || {
+        let log = std::fs::read_to_string(cluster.log_path(1)).expect("a log");
+        log.matches("another life of the cluster").count() == 8
+    });
+    assert_eq!(cluster.http(1, "/readyz").map(|(status, _)| status), Some(503));
+    mount(&mut cluster, 2);
+    mount(&mut cluster, 3);
+    cluster.wait_until_ready();
+    check(&cluster, 1, &keys);
+}
+
+#[test]
 fn a_log_with_a_flipped_bit_is_set_aside_and_filled_by_the_others() {
     let mut cluster = Cluster::start(shape());
     let mut keys = write_until(&mut cluster, "flipped", 1_500, |cluster| cluster.kill(3));
@@ -252,6 +279,16 @@ fn a_node_warns_of_a_disk_that_is_too_small_for_a_full_cache() {
         assert!(cluster.terminate(1, Duration::from_secs(15)));
         let log = std::fs::read_to_string(cluster.log_path(1)).expect("a log");
         assert_eq!(log.contains("the disk is too small"), is_too_small, "with {memory}: {log}");
+    }
+}
+
+#[test]
+fn a_node_warns_of_memory_that_is_too_small_for_a_full_cache() {
+    for (shards, memory, is_too_small) in [(1, "64MiB", false), (256, "3072GiB", true)] {
+        let mut cluster = Cluster::start(Shape { nodes: 1, shards, memory, ..Shape::default() });
+        assert!(cluster.terminate(1, Duration::from_secs(15)));
+        let log = std::fs::read_to_string(cluster.log_path(1)).expect("a log");
+        assert_eq!(log.contains("may not take the memory"), is_too_small, "with {memory}: {log}");
     }
 }
 

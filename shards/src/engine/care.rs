@@ -224,6 +224,14 @@ impl Core {
         outputs: &mut Outputs,
     ) {
         let is_peer = from != self.config.node && self.config.placement.rank(shard, from).is_some();
+        let Some(Some(home)) = self.homes.get_mut(usize::from(shard.0)) else { return };
+        // It never was a member there, and what it holds may be the only copy that is left.
+        if let Some(stranger) = home.stranger.filter(|stranger| stranger.node == from) {
+            if !stranger.is_over && !std::mem::replace(&mut home.has_told_of_stranger, true) {
+                outputs.events.push(Event::Foreign(shard, from));
+            }
+            return;
+        }
         let Some(replica) = self.replica_mut(shard) else { return };
         // What was said in its term was believed by others. If it left in a later one than the
         // leader's, nobody would believe the leader any more: that one has to come to its term.

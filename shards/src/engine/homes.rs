@@ -25,6 +25,14 @@ pub(super) enum Member {
     Replica(Box<Replica>),
 }
 
+/// A node whose replica belongs to another formation than the one here, and has no say about it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Stranger {
+    pub(super) node: NodeId,
+    /// Whether a recovery has taken the place of that one, which it is going to hear.
+    pub(super) is_over: bool,
+}
+
 /// A shard whose home is this core.
 #[derive(Debug)]
 pub(super) struct Home {
@@ -45,6 +53,10 @@ pub(super) struct Home {
     pub(super) astray_ticks: u32,
     /// The newest epoch of a formation heard of; zero for none.
     pub(super) heard_epoch: u64,
+    /// Who has named a formation last, if that was a foreign one.
+    pub(super) stranger: Option<Stranger>,
+    /// Whether it was said that a stranger leads the shard.
+    pub(super) has_told_of_stranger: bool,
     /// When something was found wrong with the replica that was given up here, until another has
     /// become a voter in its place.
     pub(super) rebuilding_since: Option<Nanos>,
@@ -67,6 +79,8 @@ impl Home {
             unheard_ticks: 0,
             astray_ticks: 0,
             heard_epoch: 0,
+            stranger: None,
+            has_told_of_stranger: false,
             rebuilding_since: None,
         }
     }
@@ -172,7 +186,7 @@ impl Core {
         outputs: &mut Outputs,
     ) {
         if let Message::Formed(_, formation) = &message {
-            self.take_newer_formation(shard, formation, outputs);
+            self.take_newer_formation(from.node, shard, formation, outputs);
         } else if let Message::Probe(..) = message
             && let Some(follower) = self.replica_mut(shard).filter(|replica| !replica.leads())
         {

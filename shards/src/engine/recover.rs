@@ -9,7 +9,9 @@
 //!
 //! A member of the old formation may still be alive, cut off, perhaps with others of it. Whoever
 //! has no leader for a while asks around which formation the others belong to, and a leader tells
-//! the nodes that it misses; who hears of a newer formation than its own starts over with nothing.
+//! the nodes that it misses; who hears of one that has succeeded its own starts over with
+//! nothing. Two formations that no recovery has made are *foreign* to each other: one has come with
+//! the data directory of another life of the cluster. No replica gives way to such a one (ADR 86).
 //!
 //! Until its log is durable the new replica does not campaign, and tells nobody that their
 //! formation is over. Stale reads may see its store before that.
@@ -19,7 +21,7 @@ use raft::eraftpb::{ConfState, HardState};
 use super::Core;
 use super::checkpoint::record_of;
 use super::frames::Message;
-use super::homes::{Home, Member, send_formation};
+use super::homes::{Home, Member, Stranger, send_formation};
 use super::replica::Replica;
 use crate::contract::{Event, Now, Outputs};
 use crate::ids::{Address, Formation, NodeId, ReplicaId, ShardId, Term, Version};
@@ -142,23 +144,24 @@ impl Core {
         }
     }
 
-    /// Hears which formation another replica belongs to; where it is newer than this one's, this
+    /// Hears which formation another replica belongs to; where it has succeeded this one's, this
     /// one starts over with nothing.
     pub(super) fn take_newer_formation(
         &mut self,
+        from: NodeId,
         shard: ShardId,
         formation: &Formation,
         outputs: &mut Outputs,
     ) {
         let Some(Some(home)) = self.homes.get_mut(usize::from(shard.0)) else { return };
         home.hear_of(formation.epoch);
-        let is_over = match &home.member {
-            Member::Replica(replica) => {
-                replica.formation().is_some_and(|own| is_newer(formation.epoch, own.epoch))
-            }
-            Member::Outsider(_) => false,
-        };
-        if !is_over {
+        let Member::Replica(replica) = &home.member else { return };
+        let Some(own) = replica.formation() else { return };
+        if !succeeds(formation, own) {
+            // An operator has ordered a recovery, also one whose epoch is the clock's.
+            let is_foreign = formation != own && formation.members.len() > 1;
+            let is_over = succeeds(own, formation);
+            home.stranger = is_foreign.then_some(Stranger { node: from, is_over });
             return;
         }
         self.with_replica(shard, outputs, |replica, courier| replica.retire(courier));
@@ -168,7 +171,7 @@ impl Core {
             former.leave(&mut self.transfers.remains);
         }
         self.forget_leaders(shard, outputs);
-        outputs.events.push(Event::Joining(shard));
+        outputs.events.extend([Event::Succeeded(shard, from), Event::Joining(shard)]);
     }
 
     /// Once per tick: a member without a leader asks around, and a leader tells nodes it misses.
@@ -232,6 +235,14 @@ fn epoch_after(epoch: u64) -> u64 {
     if epoch < Version::FORMED_EPOCH_MAX { epoch + 1 } else { 1 }
 }
 
+/// Whether `formation` has taken the place of `own`. Where both have several members neither has:
+/// the nodes of the shard were all empty when the later one was formed. A recovery with the clock's
+/// epoch may count as the older, and then gives way: both would have a leader otherwise.
+fn succeeds(formation: &Formation, own: &Formation) -> bool {
+    let is_recovery = |formation: &Formation| formation.members.len() == 1;
+    (is_recovery(formation) || is_recovery(own)) && is_newer(formation.epoch, own.epoch)
+}
+
 /// Whether `epoch` is newer than `other`: the nearer way round decides. Epochs above today's limit
 /// are from before it was set, and older than those within it.
 fn is_newer(epoch: u64, other: u64) -> bool {
@@ -258,6 +269,18 @@ mod tests {
         let nodes = vec![home.id.node()];
         home.member = Member::Outsider(Outsider::resume(shard, home.id, nodes, promised.clone()));
         assert!(is_newer(home.epoch_to_come(now), promised.epoch));
+    }
+
+    #[test]
+    fn of_two_formations_that_no_recovery_has_made_neither_displaces_the_other() {
+        let formation = |epoch, nodes: u16| Formation {
+            epoch,
+            members: (1..=nodes).map(|node| ReplicaId::new(NodeId(node), epoch)).collect(),
+        };
+        assert!(succeeds(&formation(8, 1), &formation(7, 3)));
+        assert!(!succeeds(&formation(6, 1), &formation(7, 3)));
+        assert!(!succeeds(&formation(8, 3), &formation(7, 3)));
+        assert!(succeeds(&formation(8, 3), &formation(7, 1)));
     }
 
     #[test]

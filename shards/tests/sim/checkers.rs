@@ -64,6 +64,8 @@ pub struct Checkers {
     rebuilding: BTreeSet<(ShardId, Address)>,
     /// Replicas taken out of service, and given up, and how often replicas were found to differ.
     pub quarantined: u64,
+    /// How often one has come back so from its log.
+    pub still_quarantined: u64,
     /// See `quarantined`.
     pub given_up: u64,
     /// See `quarantined`.
@@ -165,6 +167,7 @@ impl Checkers {
                     self.violation(format!("{at} mistrusts its sound shard {shard}: {finding}"));
                 }
             }
+            Event::StillQuarantined(..) => self.still_quarantined += 1,
             Event::GivenUp(shard) => {
                 self.given_up += 1;
                 self.applied.remove(&(*shard, at));
@@ -177,7 +180,10 @@ impl Checkers {
                 }
                 self.rebuilding.insert((*shard, at));
             }
-            Event::Rebuilt(..) | Event::SnapshotInterrupted(..) => {}
+            Event::Foreign(shard, node) => {
+                self.violation(format!("{at} takes shard {shard} of node {node} for foreign"));
+            }
+            Event::Succeeded(..) | Event::Rebuilt(..) | Event::SnapshotInterrupted(..) => {}
             Event::Swamped { .. } => self.swampings += 1,
             Event::GaveWay { to, .. } => self.given_to.push(*to),
             Event::Bridged(_, to) => self.given_to.push(*to),

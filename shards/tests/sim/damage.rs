@@ -398,6 +398,7 @@ fn a_damaged_replica_has_checkpoints_and_stays_damaged_when_it_restarts() {
     stage.world.boot(NodeId(2));
     stage.pass(SECOND).expect("no violation");
     assert_eq!(stage.health(2), Some(Health::Quarantined));
+    assert_eq!(stage.world.checkers.still_quarantined, 1, "its operator is told why");
     stage.world.boot(NodeId(3));
     stage.is_whole_again().expect("the shard is whole");
     stage.read_everywhere().expect("no violation");

@@ -30,7 +30,8 @@
 //! Why a leader may believe its own configuration here: it answers only who asks in a term no later
 //! than its own, and only after it has applied an entry of its own term. Then it has applied every
 //! change of members that was committed in an earlier term, and made those of its own term itself.
-//! A member it does not know was removed, and ids never return.
+//! A member it does not know was removed, and ids never return; or it never was one, so the leader
+//! names its formation first.
 
 use raft::ProgressState;
 use raft::eraftpb::{ConfChangeType, Message, MessageType};
@@ -39,7 +40,7 @@ use super::office::HEARTBEAT_TICKS;
 use super::{Courier, Replica, SnapshotUse};
 use crate::command::{Operation, SetCondition};
 use crate::contract::{Event, Finding, Health, Lane};
-use crate::engine::frames::{Standing, Wish};
+use crate::engine::frames::{self, Standing, Wish};
 use crate::ids::{Address, Index, Nanos, NodeId, ReplicaId, Term};
 use crate::store::ScrubProgress;
 
@@ -69,6 +70,8 @@ pub(super) struct Quarantine {
     has_damaged_store: bool,
     /// Whether a restart would find it damaged, too.
     pub has_damaged_log: bool,
+    /// Whether what was found is from before a restart, and has yet to be said again.
+    is_untold: bool,
     /// At most one question per node of the shard.
     asked: Vec<Asked>,
 }
@@ -115,6 +118,7 @@ impl Replica {
             _ => is_damaged.then_some(Finding::Damage),
         };
         self.quarantine.found = finding.map(|finding| (finding, now));
+        self.quarantine.is_untold = finding.is_some();
         self.quarantine.has_damaged_store = is_damaged;
         self.quarantine.has_damaged_log = is_damaged;
     }
@@ -271,11 +275,19 @@ impl Replica {
 
     /// Counts a tick, and tells those who were removed so.
     pub(super) fn tick_standings(&mut self, courier: &mut Courier<'_>) {
+        if std::mem::take(&mut self.quarantine.is_untold)
+            && let Some((finding, _)) = self.quarantine.found
+        {
+            courier.event(Event::StillQuarantined(self.shard, finding));
+        }
         let mut asked = std::mem::take(&mut self.quarantine.asked);
         asked.retain_mut(|asked| {
             asked.ticks_left = asked.ticks_left.saturating_sub(1);
             let is_over = self.is_over(asked);
             if is_over && let Some(frame) = courier.outbox.frame(asked.from, Lane::Turn) {
+                if let Some(formation) = &self.formation {
+                    frame.formation(&frames::Message::Formed(self.shard, formation.clone()));
+                }
                 frame.removed(self.shard, asked.standing.id, Term(self.raw.raft.term));
             }
             !is_over && asked.ticks_left > 0
