@@ -174,8 +174,9 @@ fn a_node_keeps_its_data_beside_others_that_have_begun_anew_without_theirs() {
         log.matches("another life of the cluster").count() == 8
     });
     assert_eq!(cluster.http(1, "/readyz").map(|(status, _)| status), Some(503));
+    // Two are a majority only if the first has kept its replicas.
+    cluster.kill(3);
     mount(&mut cluster, 2);
-    mount(&mut cluster, 3);
     cluster.wait_until_ready();
     check(&cluster, 1, &keys);
 }
