@@ -9,7 +9,8 @@
 //! A connection ends in one of two ways. *Finished*: its session wants to close, or the client or
 //! the server ended the input, and all replies were written; it [lingers](super::linger) until they
 //! have arrived. *Broken*: the socket failed, or the client did not keep a deadline; it is closed
-//! at once. If the process ends first, however that comes, the kernel resets the connection.
+//! at once, and reset if replies are owed. If the process ends first, however that comes, the
+//! kernel resets the connection.
 //!
 //! Invariants: one task reads, and it alone removes the connection from the table. `in_flight`
 //! is the number of requests pushed for this connection whose replies have not come.
@@ -363,7 +364,7 @@ impl Client {
     /// The core ends. Returns whether replies are still owed: the client then sees a broken
     /// connection, since an end in order would say that what was not answered was not done.
     pub fn abandon(&self) -> bool {
-        let is_owed = !self.is_finished();
+        let is_owed = !self.is_finished() || self.session.owes_replies();
         if !is_owed {
             self.stream.end_in_order_on_close();
         }
@@ -373,7 +374,11 @@ impl Client {
     /// Closes the connection as soon as its task runs.
     pub fn break_off(&mut self) {
         self.is_broken = true;
-        self.stream.shutdown(Shutdown::Both);
+        // An end in order would say that what was not answered was not done.
+        match self.session.owes_replies() {
+            true => self.stream.reset(),
+            false => self.stream.shutdown(Shutdown::Both),
+        }
         self.resume_if_due();
     }
 
@@ -546,6 +551,9 @@ impl Client {
             true => self.receive_and_refuse(lent),
             false => self.receive(false, lent),
         };
+        if next == Next::Close && !self.is_broken {
+            self.break_off();
+        }
         let called = lent.context.pubsub.asked.len() - calls_before;
         let asked = lent.context.requests.requests().len() - before + called;
         let is_held_back = next == Next::Resumed && self.is_held_back(lent.congestion);
@@ -747,13 +755,12 @@ impl Client {
     /// Gives the connection up after a receive has failed. If that is for what TLS makes of its
     /// input, a certificate or a setting may be wrong, which its client cannot tell anybody here.
     #[cold]
-    fn close_for(&mut self, error: &io::Error, lent: &mut Lent<'_>) -> Next {
+    fn close_for(&self, error: &io::Error, lent: &mut Lent<'_>) -> Next {
         if error.kind() == io::ErrorKind::InvalidData {
             lent.context.counters.protocol_errors += 1;
             let peer = self.stream.peer_address().map(tracing::field::display);
             tracing::debug!(peer, %error, "closed for what it sent");
         }
-        self.is_broken = true;
         Next::Close
     }
 

@@ -1,5 +1,6 @@
 //! Cores with real sockets: what clients see of connections, and what nodes see of each other.
 
+mod breaks;
 mod corks;
 mod crowds;
 mod handshakes;

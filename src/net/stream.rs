@@ -338,6 +338,16 @@ impl Stream {
         self.socket.recv_buffer_size().expect("an open socket")
     }
 
+    /// Resets the connection now, and drops what has not left. Whoever waits for it is woken.
+    ///
+    /// Linux does that for a socket that is connected to no address. To close the socket would
+    /// have to wait for all who hold it, and a shutdown that wakes them is an end in order.
+    pub fn reset(&self) {
+        if rustix::net::connect_unspec(&self.socket).is_err() {
+            let _ = self.socket.shutdown(Shutdown::Both);
+        }
+    }
+
     /// Lets the other end see a reset instead of an end when the socket is closed. One that refuses
     /// is broken already.
     pub fn reset_on_close(&self) {

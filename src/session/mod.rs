@@ -369,6 +369,12 @@ impl Session {
         self.connection.is_closing()
     }
 
+    /// Whether a reply is still to come, is not sent, or was dropped for want of room.
+    pub fn owes_replies(&self) -> bool {
+        let replies = &self.connection.replies;
+        replies.is_overflowed() || replies.slots_len() > 0 || self.unsent_bytes() > 0
+    }
+
     /// Whether to close the connection at once, with output unsent.
     pub fn is_aborted(&self) -> bool {
         self.connection.is_aborted()

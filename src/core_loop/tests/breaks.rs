@@ -1,0 +1,93 @@
+//! What a client sees whose connection is given up: an end in order only if it has all replies.
+
+use std::io::{ErrorKind, Read, Write};
+use std::net::TcpStream;
+
+use super::{DEADLINE, Plan, exchange, expect_end, open_by_hand, wait_until};
+use crate::core_loop::turn::FollowUps;
+use crate::net::readiness::ReadySet;
+use crate::net::runtime::on_an_executor;
+use crate::net::stream::{Stream, Transfer, Transport, socket_pair};
+use crate::net::timers::with_deadline;
+
+fn expect_reset(stream: &mut TcpStream) {
+    let end = stream.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
+    assert_eq!(end, Err(ErrorKind::ConnectionReset));
+}
+
+#[test]
+fn who_is_given_up_with_a_write_under_way_gets_no_goodbye() {
+    on_an_executor(move || async move {
+        let shared = Plan::single().assemble().shared;
+        let (id, mut far) = open_by_hand(&shared);
+        far.write_all(b"INCR k\r\n").expect("sent");
+        wait_until("it is read", || {
+            shared.read_client(id);
+            !shared.state.borrow().batch.is_empty()
+        });
+        shared.state.borrow_mut().flush_client_rest(id, false);
+        expect_reset(&mut far);
+    });
+}
+
+#[test]
+fn who_is_given_up_with_all_replies_sees_an_end_in_order() {
+    on_an_executor(move || async move {
+        let shared = Plan::single().assemble().shared;
+        let (id, mut far) = open_by_hand(&shared);
+        far.write_all(b"PING\r\n").expect("sent");
+        wait_until("it is answered", || {
+            shared.read_client(id);
+            let state = &mut *shared.state.borrow_mut();
+            state.turn(&mut FollowUps::default());
+            state.counters.client_bytes_out > 0
+        });
+        shared.state.borrow_mut().flush_client_rest(id, false);
+        exchange(&mut far, b"", b"+PONG\r\n");
+        expect_end(&mut far);
+    });
+}
+
+#[test]
+fn who_speaks_another_protocol_behind_a_write_gets_no_goodbye() {
+    let node = Plan::single().start(1);
+    let mut client = node.connect();
+    client.write_all(b"INCR k\r\nPOST / HTTP/1.1\r\n").expect("sent");
+    expect_reset(&mut client);
+}
+
+/// Its replies are dropped with the messages, so that nothing seems to be owed any more.
+#[test]
+fn who_is_owed_too_much_gets_no_goodbye() {
+    let node = Plan::single().start(1);
+    let [mut idle, mut publisher] = [(); 2].map(|()| node.connect());
+    exchange(&mut idle, b"SUBSCRIBE c\r\n", b"*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n");
+    let head = b"*3\r\n$7\r\nPUBLISH\r\n$1\r\nc\r\n$1048576\r\n";
+    let publish = [&head[..], &vec![b'x'; 1 << 20], b"\r\n"].concat();
+    wait_until("it is given up", || {
+        let mut reply = [0; 4];
+        publisher.write_all(&publish).expect("written");
+        publisher.read_exact(&mut reply).expect("a reply");
+        &reply == b":0\r\n"
+    });
+    expect_reset(&mut idle);
+}
+
+/// Their tasks would keep the descriptor.
+#[test]
+fn a_reset_ends_the_waits_for_input_and_for_room() {
+    on_an_executor(|| async {
+        let (near, mut far) = socket_pair();
+        let stream = Stream::new(near.into(), &ReadySet::attended()).expect("registered");
+        while let Transfer::Bytes(_) = stream.send(&[0; 65_536]).expect("sent") {}
+        let mut readable = std::pin::pin!(stream.readable());
+        let mut writable = std::pin::pin!(stream.writable());
+        let moment = std::time::Duration::from_millis(1);
+        assert!(with_deadline(moment, &mut readable).await.is_none());
+        let had_room = with_deadline(moment, &mut writable).await.is_some();
+        stream.reset();
+        assert!(with_deadline(DEADLINE, readable).await.is_some());
+        assert!(had_room || with_deadline(DEADLINE, writable).await.is_some());
+        expect_reset(&mut far);
+    });
+}
