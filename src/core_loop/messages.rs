@@ -163,6 +163,9 @@ impl State {
         let id = ConnectionId(id);
         let Some(client) = self.clients.get_mut(id) else { return };
         let length = client.push(bundle, &mut self.buffers);
+        if length == 0 {
+            return;
+        }
         self.pushed_bytes += length;
         self.counters.messages_delivered += bundle.messages() as u64;
         self.gathered.bytes += length;

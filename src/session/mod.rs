@@ -219,6 +219,10 @@ impl Session {
     /// Returns how many bytes that takes.
     pub fn push(&mut self, bundle: &mut Bundle, buffers: &mut BufferPool) -> usize {
         let Protocol::Resp(state) = &self.protocol else { return 0 };
+        // On a busy channel its output might never be empty, so that it would never end.
+        if self.is_closing() {
+            return 0;
+        }
         let (version, mut length) = (state.version(), 0);
         self.connection.replies.push(buffers, |out| {
             let before = out.len();

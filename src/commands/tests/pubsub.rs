@@ -253,6 +253,15 @@ fn a_message_is_not_kept_back_for_a_publication_under_way() {
 }
 
 #[test]
+fn no_message_follows_the_reply_to_quit() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.command("SUBSCRIBE a");
+    rig.feed(b"QUIT\r\n");
+    rig.session.push(&mut Bundle::new(message(false, b"a", b"y")), &mut rig.buffers);
+    assert_eq!(text(rig.session.output()), "+OK\r\n");
+}
+
+#[test]
 fn a_name_that_is_too_long_lets_no_other_of_its_command_be_listened_to() {
     let mut rig = Rig::new(PortKind::AnyCore);
     let long = [b'x'; crate::pubsub::NAME_BYTES_MAX + 1];
