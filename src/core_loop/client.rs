@@ -371,7 +371,7 @@ impl Client {
         is_owed
     }
 
-    /// Closes the connection as soon as its task runs.
+    /// Ends the connection now, by a reset if replies are owed. Its task then removes it.
     pub fn break_off(&mut self) {
         self.is_broken = true;
         // An end in order would say that what was not answered was not done.
@@ -551,6 +551,7 @@ impl Client {
             true => self.receive_and_refuse(lent),
             false => self.receive(false, lent),
         };
+        // Its task closes in order, which would hide that replies are owed.
         if next == Next::Close && !self.is_broken {
             self.break_off();
         }

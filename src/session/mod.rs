@@ -216,7 +216,7 @@ impl Session {
     }
 
     /// Takes messages of somebody that the client listens to.
-    /// Returns how many bytes that takes.
+    /// Returns how many bytes that takes: none if it is closing, which drops them.
     pub fn push(&mut self, bundle: &mut Bundle, buffers: &mut BufferPool) -> usize {
         let Protocol::Resp(state) = &self.protocol else { return 0 };
         // On a busy channel its output might never be empty, so that it would never end.
