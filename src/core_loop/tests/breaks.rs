@@ -2,13 +2,20 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
+use std::pin::pin;
+use std::time::Duration;
+
+use proto::limits::OUTPUT_BYTES_MAX;
 
 use super::{DEADLINE, Plan, exchange, expect_end, open_by_hand, wait_until};
+use crate::core_loop::client::Next;
 use crate::core_loop::turn::FollowUps;
 use crate::net::readiness::ReadySet;
 use crate::net::runtime::on_an_executor;
 use crate::net::stream::{Stream, Transfer, Transport, socket_pair};
 use crate::net::timers::with_deadline;
+use crate::pubsub::bundle::Bundle;
+use crate::pubsub::message;
 
 fn expect_reset(stream: &mut TcpStream) {
     let end = stream.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
@@ -73,21 +80,69 @@ fn who_is_owed_too_much_gets_no_goodbye() {
     expect_reset(&mut idle);
 }
 
+/// Its queue forgets all, and looks like that of a connection that has had every reply.
+#[test]
+fn whose_replies_find_no_room_behind_his_messages_gets_no_goodbye() {
+    on_an_executor(move || async move {
+        let shared = Plan::single().assemble().shared;
+        let (id, mut far) = open_by_hand(&shared);
+        let ask = |far: &mut TcpStream, requests: &str, commands| {
+            far.write_all(requests.as_bytes()).expect("sent");
+            wait_until("they are read", || {
+                shared.read_client(id);
+                shared.state.borrow().session_counters.commands == commands
+            });
+        };
+        // A connection that waits for room is not written to in the turn, which would end it.
+        let stream = shared.state.borrow().clients.get(id).expect("open").stream();
+        let mut commands = 0;
+        wait_until("it waits for room", || {
+            while let Transfer::Bytes(_) = stream.send(&[0; 65_536]).expect("sent") {}
+            commands += 1;
+            ask(&mut far, "PING\r\n", commands);
+            let state = &mut *shared.state.borrow_mut();
+            state.turn(&mut FollowUps::default());
+            state.clients.get(id).is_some_and(|client| client.has_output())
+        });
+        ask(&mut far, &"INCR k\r\n".repeat(1_000), commands + 1_000);
+        let mut bundle = Bundle::new(message(false, b"c", &[b'x'; 1_000]));
+        while shared.state.borrow().pushed_bytes < OUTPUT_BYTES_MAX - 3_000 {
+            let state = &mut *shared.state.borrow_mut();
+            let client = state.clients.get_mut(id).expect("open");
+            state.pushed_bytes += client.push(&mut bundle, &mut state.buffers);
+        }
+        wait_until("the replies have come", || {
+            let state = &mut *shared.state.borrow_mut();
+            assert!(state.clients.get(id).is_some_and(|client| client.has_output()));
+            state.turn(&mut FollowUps::default());
+            state.clients.get(id).is_some_and(|client| !client.has_output())
+        });
+        assert!(shared.state.borrow().clients.get(id).expect("open").abandon());
+        assert_eq!(shared.read_client(id), Next::Close);
+        expect_reset(&mut far);
+    });
+}
+
 /// Their tasks would keep the descriptor.
 #[test]
 fn a_reset_ends_the_waits_for_input_and_for_room() {
     on_an_executor(|| async {
         let (near, mut far) = socket_pair();
         let stream = Stream::new(near.into(), &ReadySet::attended()).expect("registered");
-        while let Transfer::Bytes(_) = stream.send(&[0; 65_536]).expect("sent") {}
-        let mut readable = std::pin::pin!(stream.readable());
-        let mut writable = std::pin::pin!(stream.writable());
-        let moment = std::time::Duration::from_millis(1);
+        let moment = Duration::from_millis(1);
+        let mut readable = pin!(stream.readable());
         assert!(with_deadline(moment, &mut readable).await.is_none());
-        let had_room = with_deadline(moment, &mut writable).await.is_some();
+        // Room comes back until the other end has taken in all that it can.
+        let writable = loop {
+            while let Transfer::Bytes(_) = stream.send(&[0; 65_536]).expect("sent") {}
+            let mut writable = Box::pin(stream.writable());
+            if with_deadline(moment, &mut writable).await.is_none() {
+                break writable;
+            }
+        };
         stream.reset();
         assert!(with_deadline(DEADLINE, readable).await.is_some());
-        assert!(had_room || with_deadline(DEADLINE, writable).await.is_some());
+        assert!(with_deadline(DEADLINE, writable).await.is_some());
         expect_reset(&mut far);
     });
 }

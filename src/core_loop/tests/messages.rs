@@ -137,3 +137,28 @@ fn who_has_ended_stops_listening_little_by_little_and_before_he_is_waited_for() 
         assert!(shared.state.borrow().clients.get(id).is_some(), "it lingers");
     });
 }
+
+#[test]
+fn a_message_for_who_has_quit_does_not_count_as_delivered() {
+    on_an_executor(move || async move {
+        let shared = Plan::single().assemble().shared;
+        let [(listener, mut listens), (publisher, mut publishes)] =
+            [(); 2].map(|()| open_by_hand(&shared));
+        let ask = |id, far: &mut std::net::TcpStream, request: &[u8]| {
+            let before = shared.state.borrow().counters.client_bytes_out;
+            far.write_all(request).expect("sent");
+            wait_until("it is answered", || {
+                shared.read_client(id);
+                let state = &mut *shared.state.borrow_mut();
+                state.turn(&mut FollowUps::default());
+                state.counters.client_bytes_out > before && state.pubsub.duties.is_empty()
+            });
+        };
+        ask(listener, &mut listens, b"SUBSCRIBE c\r\n");
+        ask(publisher, &mut publishes, b"PUBLISH c m\r\n");
+        assert_eq!(shared.state.borrow().counters.messages_delivered, 1);
+        ask(listener, &mut listens, b"QUIT\r\n");
+        ask(publisher, &mut publishes, b"PUBLISH c m\r\n");
+        assert_eq!(shared.state.borrow().counters.messages_delivered, 1);
+    });
+}
