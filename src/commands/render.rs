@@ -179,6 +179,11 @@ impl RespReply {
         matches!(self.shape, Shape::Collected(Form::Found(_)))
     }
 
+    /// Whether what is held for it is a pattern, which the names of an answer have to match.
+    pub fn holds_pattern(self) -> bool {
+        matches!(self.shape, Shape::Collected(Form::Scanned(_)))
+    }
+
     /// Whether it is the reply to a read that may pass by a whole list or stream. Its number is the
     /// length of that.
     pub fn passes_by_all(self) -> bool {

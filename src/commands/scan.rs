@@ -17,7 +17,7 @@ use shards::reply::{Reply, Status};
 use shards::store::{SCANNED_KEYS_MAX, scanned_keys};
 
 use crate::cluster_map::{ClusterMap, Ownership};
-use crate::commands::glob::{RETRIED_BYTES_MAX, TAKES_TOO_LONG, matches_within};
+use crate::commands::glob::Pattern;
 use crate::commands::render::{Shape, type_name};
 use crate::commands::{Execution, errors};
 use crate::session::context::{BufferPool, SessionContext};
@@ -32,7 +32,7 @@ const STEPS_MAX: usize = 64;
 /// Shards that are asked at the same time, unless the core is busy. All their keys may have to be
 /// matched in one turn.
 const ASKED_MAX: usize = 8;
-/// Bytes of a pattern, at most: each byte of a key may be compared with as many.
+/// Bytes of a pattern, at most: each byte of a key takes the longer the more there are.
 pub(super) const PATTERN_BYTES_MAX: usize = 1 << 10;
 /// Bytes of keys that KEYS answers with, at most.
 const KEYS_BYTES_MAX: usize = 32 << 20;
@@ -110,7 +110,7 @@ fn begin(
         request_bytes: execution.request.len(),
         port,
         extent,
-        pattern: pattern.to_vec(),
+        pattern: Pattern::new(pattern),
         type_name,
         cursor,
         begun: Vec::new(),
@@ -161,7 +161,7 @@ struct Scan {
     request_bytes: usize,
     port: PortKind,
     extent: Extent,
-    pattern: Vec<u8>,
+    pattern: Pattern,
     /// The type that values are to have, if one is wanted.
     type_name: Option<Vec<u8>>,
     /// Where to go on with a shard that was not asked yet.
@@ -220,15 +220,10 @@ impl Scan {
         if self.failure.is_some() {
             return;
         }
-        let mut left_bytes = RETRIED_BYTES_MAX;
         for (kind, key) in scanned_keys(keys) {
             self.passed += 1;
             let is_wanted = |name: &Vec<u8>| name == type_name(kind).as_bytes();
-            let Some(matches) = matches_within(&self.pattern, key, &mut left_bytes) else {
-                self.failure = Some(TAKES_TOO_LONG);
-                return;
-            };
-            if matches && self.type_name.as_ref().is_none_or(is_wanted) {
+            if self.pattern.matches(key) && self.type_name.as_ref().is_none_or(is_wanted) {
                 encode::bulk(&mut self.found, key);
                 self.found_count += 1;
             }

@@ -7,6 +7,7 @@ use shards::contract::{Durability, Now};
 use shards::ids::Eviction;
 use shards::store::SHARD_BYTES_MAX;
 
+use crate::commands::glob::Pattern;
 use crate::commands::render::Shape;
 use crate::commands::{Execution, errors, shown};
 use crate::session::context::ServerFacts;
@@ -82,7 +83,15 @@ pub(super) fn config_get(execution: &mut Execution<'_, '_>, arguments: Arguments
         return execution.error("ERR CONFIG GET takes up to 64 KiB of patterns");
     }
     let mut found = parameters(execution.context.facts, execution.context.now);
-    found.retain(|(name, _)| patterns.iter().any(|pattern| matches_glob(pattern, name.as_bytes())));
+    let mut is_wanted = vec![false; found.len()];
+    for pattern in patterns.iter() {
+        let mut pattern = Pattern::new(&pattern.to_ascii_lowercase());
+        for (is_wanted, (name, _)) in is_wanted.iter_mut().zip(&found) {
+            *is_wanted |= pattern.matches(name.as_bytes());
+        }
+    }
+    let mut is_wanted = is_wanted.into_iter();
+    found.retain(|_| is_wanted.next() == Some(true));
     execution.answer(|out, version| {
         encode::map(out, version, found.len());
         for (name, value) in found {
@@ -205,57 +214,4 @@ pub(super) fn memory_help(execution: &mut Execution<'_, '_>, _: Arguments<'_>) {
 /// CONFIG HELP
 pub(super) fn config_help(execution: &mut Execution<'_, '_>, _: Arguments<'_>) {
     execution.help("CONFIG");
-}
-
-/// Whether `text` matches the glob `pattern` without regard to case: `*`, `?`, and anything else
-/// literally. It backtracks to the last star only, so it takes at most the product of both lengths.
-fn matches_glob(pattern: &[u8], text: &[u8]) -> bool {
-    let (mut at_pattern, mut at_text) = (0, 0);
-    let mut last_star: Option<(usize, usize)> = None;
-    while let Some(&byte) = text.get(at_text) {
-        match pattern.get(at_pattern) {
-            Some(b'*') => {
-                last_star = Some((at_pattern, at_text));
-                at_pattern += 1;
-            }
-            Some(&wanted) if wanted == b'?' || wanted.eq_ignore_ascii_case(&byte) => {
-                at_pattern += 1;
-                at_text += 1;
-            }
-            _ => {
-                let Some((star, covered)) = last_star else { return false };
-                last_star = Some((star, covered + 1));
-                (at_pattern, at_text) = (star + 1, covered + 1);
-            }
-        }
-    }
-    pattern.get(at_pattern..).unwrap_or_default().iter().all(|&byte| byte == b'*')
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn globs_match_as_in_redis() {
-        for (pattern, text, matches) in [
-            ("*", "save", true),
-            ("save", "save", true),
-            ("SAVE", "save", true),
-            ("sav", "save", false),
-            ("save*", "save", true),
-            ("maxmemory*", "maxmemory-policy", true),
-            ("*memory*", "maxmemory-policy", true),
-            ("*-*-*-*", "cluster-require-full-coverage", true),
-            ("*-*-*-*-*", "cluster-require-full-coverage", false),
-            ("s?ve", "save", true),
-            ("?", "", false),
-            ("", "", true),
-            ("**", "", true),
-        ] {
-            assert_eq!(matches_glob(pattern.as_bytes(), text.as_bytes()), matches, "{pattern}");
-        }
-        let (pattern, text) = ("*a".repeat(1_000), "a".repeat(999));
-        assert!(!matches_glob(pattern.as_bytes(), text.as_bytes()));
-    }
 }

@@ -247,7 +247,10 @@ impl ReplyQueue {
             operation => (held, None, operation),
         };
         let command = &Command { operation, ..*command };
-        let question_weight = weight_of(&operation, value_bytes_max);
+        let question_weight = match weight_of(&operation, value_bytes_max) {
+            0 => 0,
+            weight => weight * context.effort(held),
+        };
         self.questions.ask(Topic::Other, question_weight, &mut self.share);
         self.labor.begin(sequence, elements_of(&operation), &self.share);
         let held = self.hold(held);

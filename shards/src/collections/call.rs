@@ -220,6 +220,11 @@ impl<'a> Call<'a> {
         self.options & option != 0
     }
 
+    /// Whether it asks a hash, and does not want its values.
+    pub(super) fn hides_values(&self) -> bool {
+        self.kind == Kind::Hash && self.has(Action::WITHOUT_VALUES)
+    }
+
     /// The first element, or an empty one where there is none.
     pub(super) fn first(&self) -> &'a [u8] {
         { self.elements }.next_present()

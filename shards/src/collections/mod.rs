@@ -251,7 +251,12 @@ fn pick(call: &Call<'_>, packed: Packed<'_>, answer: &mut Vec<u8>) -> Result<(),
     let [count, seed] = call.numbers;
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     let mut push = |record: &Record<'_>| {
-        answer.extend_from_slice(&packed.body[record.range()]);
+        if call.hides_values() {
+            push_element(answer, record.name);
+            push_element(answer, b"");
+        } else {
+            answer.extend_from_slice(&packed.body[record.range()]);
+        }
         check_length(answer)
     };
     if records.is_empty() {

@@ -7,7 +7,7 @@ use shards::reply::{Reply, Status};
 use crate::commands::errors;
 use crate::commands::geography::PlaceForm;
 use crate::commands::geography::search::FoundForm;
-use crate::commands::glob::{RETRIED_BYTES_MAX, TAKES_TOO_LONG, matches_within};
+use crate::commands::glob::Pattern;
 use crate::commands::streams::StreamForm;
 use crate::commands::taking::TakenForm;
 
@@ -247,7 +247,7 @@ fn score(element: Option<&[u8]>, version: Version, out: &mut Vec<u8>) {
 }
 
 fn scanned(kind: Kind, cursor: u64, elements: Elements<'_>, pattern: &[u8], out: &mut Vec<u8>) {
-    let (mut found, mut count, mut left_bytes) = (Vec::new(), 0, RETRIED_BYTES_MAX);
+    let (mut found, mut count, mut pattern) = (Vec::new(), 0, Pattern::new(pattern));
     let mut elements = elements.flatten();
     while let Some(element) = elements.next() {
         let (name, score) = match kind {
@@ -258,10 +258,8 @@ fn scanned(kind: Kind, cursor: u64, elements: Elements<'_>, pattern: &[u8], out:
             _ => (element, None),
         };
         let value = if kind == Kind::Hash { elements.next() } else { None };
-        match matches_within(pattern, name, &mut left_bytes) {
-            Some(true) => {}
-            Some(false) => continue,
-            None => return encode::error(out, TAKES_TOO_LONG.as_bytes()),
+        if !pattern.matches(name) {
+            continue;
         }
         encode::bulk(&mut found, name);
         count += 1;

@@ -127,13 +127,27 @@ fn sorted_sets_are_combined_with_weights() {
 }
 
 #[test]
-fn a_pattern_that_would_keep_the_core_for_seconds_is_refused() {
+fn a_long_pattern_is_tried_at_every_place_of_a_long_name() {
     let mut rig = Rig::new(PortKind::AnyCore);
-    let (name, pattern) = (vec![b'a'; 60_000], format!("*{}b", "a".repeat(1_000)));
-    rig.request(&[b"SADD", &name, &name]);
-    let pattern = pattern.as_bytes();
-    for request in [&[b"SSCAN", &name[..], b"0", b"MATCH", pattern][..], &[b"KEYS", pattern]] {
-        assert!(rig.request(request).starts_with("-ERR this pattern takes too long"));
+    let pattern = format!("*{}b*", "a?".repeat(500));
+    let (without, with) = ("a".repeat(60_000), format!("{}ba", "a".repeat(60_000)));
+    for name in [&without, &with] {
+        rig.request(&[b"SADD", b"set", name.as_bytes()]);
+        rig.request(&[b"SET", name.as_bytes(), b""]);
+    }
+    let (found, pattern) = (format!("*1\r\n$60002\r\n{with}\r\n"), pattern.as_bytes());
+    for request in [&[&b"SSCAN"[..], b"set", b"0", b"MATCH", pattern][..], &[b"KEYS", pattern]] {
+        assert!(rig.request(request).ends_with(&found));
+    }
+}
+
+#[test]
+fn fewer_scans_are_under_way_the_longer_their_patterns_are() {
+    for (length, at_once) in [(63, 128), (64, 64), (1_024, 8)] {
+        let mut rig = Rig::new(PortKind::AnyCore);
+        rig.exchange("HLEN h\r\n".repeat(8).as_bytes());
+        rig.feed(format!("HSCAN h 0 MATCH {}\r\n", "?".repeat(length)).repeat(200).as_bytes());
+        assert_eq!(rig.requests.requests().len(), at_once, "{length}");
     }
 }
 
@@ -240,6 +254,15 @@ fn fields_are_listed_and_measured_however_long_their_values_are() {
         assert!(answers.iter().all(|(_, value)| value.as_ref().is_some_and(|it| it.len() < 20)));
         answers.into_iter().for_each(|(reply, value)| rig.reply(reply, value.as_deref()));
     }
+}
+
+#[test]
+fn the_values_of_a_short_hash_do_not_count_where_its_fields_are_drawn() {
+    let mut rig = Rig::with_store();
+    rig.request(&[b"HSET", b"h", b"f", &[b'v'; 3_000]]);
+    assert!(
+        rig.command("HRANDFIELD h -2000") == format!("*2000\r\n{}", "$1\r\nf\r\n".repeat(2_000))
+    );
 }
 
 #[test]

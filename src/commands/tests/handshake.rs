@@ -161,6 +161,7 @@ fn the_configuration_answers_what_tools_ask() {
                 "*4 $9 maxmemory $10 1073741824 $16 maxmemory-policy $11 allkeys-lru",
             ),
             ("CONFIG GET nonsense", "*0"),
+            ("CONFIG GET SAV[D-F] s?ve", "*2 $4 save $0 "),
             ("CONFIG GET replica-read-only nonsense", "*2 $17 replica-read-only $3 yes"),
         ],
     );

@@ -5,6 +5,7 @@ use shards::reply::{Reply, Status, Token};
 
 use super::questions::passed_bytes;
 use crate::commands::binary::BinaryReply;
+use crate::commands::glob::PLACES_PER_STEP;
 use crate::commands::render::RespReply;
 
 /// How the outcome of a request is put into words, with what the protocol needs for it.
@@ -66,6 +67,13 @@ impl ReplyContext {
             ReplyContext::Resp(context) if context.passes_by_all() => passed_bytes(reply),
             _ => self.searched_bytes(reply),
         }
+    }
+
+    /// For how many questions one counts, since its answer takes so much longer to be put into
+    /// words with `held`.
+    pub(super) fn effort(self, held: &[u8]) -> u16 {
+        let is_pattern = matches!(self, ReplyContext::Resp(context) if context.holds_pattern());
+        if is_pattern { 1 + (held.len() / PLACES_PER_STEP) as u16 } else { 1 }
     }
 
     /// Whether the client wants to hear nothing.

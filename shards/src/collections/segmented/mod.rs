@@ -247,8 +247,8 @@ impl Segmented {
         match (self.kind, call.action) {
             (kind, _) if kind != call.kind => return Err(Status::Invalid),
             (_, Action::Length) => {}
-            (_, Action::All) if hides_values(call) => self.fields(answer)?,
-            (_, Action::Find) if hides_values(call) => self.measure(call, answer),
+            (_, Action::All) if call.hides_values() => self.fields(answer)?,
+            (_, Action::Find) if call.hides_values() => self.measure(call, answer),
             (_, Action::All) => self.copy(0..self.len(), answer)?,
             (Kind::Hash | Kind::Set | Kind::SortedSet, Action::Find) => self.find(call, answer)?,
             (Kind::Hash | Kind::Set | Kind::SortedSet, Action::Pick) => self.pick(call, answer)?,
@@ -285,7 +285,7 @@ impl Segmented {
         places: &[usize],
         answer: &mut Vec<u8>,
     ) -> Result<(), Status> {
-        let (bytes_max, hides_values) = (answer_bytes_max(places.len()), hides_values(call));
+        let (bytes_max, hides_values) = (answer_bytes_max(places.len()), call.hides_values());
         check_fits(self.records.visit_places(places, |record| {
             if hides_values {
                 push_element(answer, Elements::of(record).next_present());
@@ -300,7 +300,8 @@ impl Segmented {
     /// Refuses to look for so many elements if they are far too much for the answer to a call.
     fn check_count(&self, call: &Call<'_>, count: usize) -> Result<(), Status> {
         let average = self.records.accounted_bytes() / self.len().max(1);
-        let average = if hides_values(call) { average.min(GLANCE_BYTES as usize) } else { average };
+        let average =
+            if call.hides_values() { average.min(GLANCE_BYTES as usize) } else { average };
         check_fits(count <= 1 || count.saturating_mul(average) / 2 <= ANSWER_BYTES_MAX)
     }
 
@@ -755,11 +756,6 @@ fn is_score(current: Option<f64>, score: f64) -> bool {
 /// Bytes that so many elements may have in an answer: a single one as many as it has.
 fn answer_bytes_max(count: usize) -> usize {
     if count > 1 { ANSWER_BYTES_MAX } else { usize::MAX }
-}
-
-/// Whether a call asks a hash, and does not want its values.
-fn hides_values(call: &Call<'_>) -> bool {
-    call.kind == Kind::Hash && call.has(Action::WITHOUT_VALUES)
 }
 
 fn check_fits(does_fit: bool) -> Result<(), Status> {
