@@ -101,8 +101,9 @@ impl Listeners {
         names: impl Iterator<Item = &'n [u8]>,
     ) -> bool {
         let own = self.connections.get(&connection).map(|own| &own[topic as usize]);
-        let new = names.filter(|name| own.is_none_or(|own| !own.contains(*name)));
-        self.bytes + new.map(|name| name.len() + OVERHEAD_BYTES).sum::<usize>() <= BYTES_MAX
+        let new: BTreeSet<_> =
+            names.filter(|name| own.is_none_or(|own| !own.contains(*name))).collect();
+        self.bytes + new.iter().map(|name| name.len() + OVERHEAD_BYTES).sum::<usize>() <= BYTES_MAX
     }
 
     /// Lets a connection listen to `name`. False if there is no room for more.
@@ -360,6 +361,9 @@ mod tests {
         assert!((4_000..5_000).contains(&taken), "{taken}");
         assert!(listeners.connections.len() == taken && listeners.bytes <= BYTES_MAX);
         listeners.leave(0);
+        let (one, other) = (name(0), name(1));
+        assert!(listeners.has_room(0, Topic::Channel, [&one[..], &one].into_iter()));
+        assert!(!listeners.has_room(0, Topic::Channel, [&one[..], &other].into_iter()));
         assert!(listeners.add(0, Topic::Channel, b"short"));
     }
 }
