@@ -53,6 +53,9 @@ const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 const CORE_STOP_DEADLINE: Duration = Duration::from_secs(5);
 /// Encoded bytes of requests that may wait for leaders on one core.
 const PARKED_BYTES_MAX: usize = 64 << 20;
+/// A collection is one value until it has 4 KiB and what a command adds, and only then is put into
+/// segments. Where values have to be shorter it never gets there.
+const GROWING_VALUE_BYTES_MIN: usize = 8 << 10;
 
 /// Why a node does not run, or ran no longer.
 #[derive(Debug, thiserror::Error)]
@@ -160,6 +163,13 @@ fn warn_of_settings(config: &NodeConfig) {
     }
     if config.certificates.as_ref().is_some_and(|certificates| certificates.are_optional) {
         tracing::warn!("encryption is optional: who does without is let in");
+    }
+    if config.value_bytes_max < GROWING_VALUE_BYTES_MIN {
+        tracing::warn!(
+            value_bytes_max = config.value_bytes_max,
+            "hashes, lists, sets and sorted sets may not grow beyond `value_bytes_max`: give a new \
+             cluster 8 KiB or more if it is to keep any"
+        );
     }
     let idle_cores = config.cores_without_replicas();
     if idle_cores > 0 {
@@ -431,29 +441,50 @@ fn wait_for_end(
         selector = selector.recv(&thread.ended, move |_| core);
     }
     let first = selector.wait();
-    let mut results = stop_cores(senders, running).into_iter().enumerate();
-    match results.find(|(_, result)| result.is_err()) {
-        None => Ok(()),
-        Some((core, result)) => {
-            let reason = result.err().map_or_else(String::new, |error| error.to_string());
-            tracing::error!(core, first, reason, "a core ended by itself");
-            Err(NodeError::Core { core: core as u16, reason })
+    for (core, result) in (0..).zip(stop_cores(senders, running)) {
+        match result {
+            Ok(Ok(())) => {}
+            // A core returns an error only before its first turn.
+            Ok(Err(error)) => {
+                let source = ExecutorError::Failed(error.to_string());
+                return Err(NodeError::CoreStart { core, source });
+            }
+            Err(error) => {
+                let reason = error.to_string();
+                tracing::error!(core, first, reason, "a core ended by itself");
+                return Err(NodeError::Core { core, reason });
+            }
         }
     }
+    Ok(())
 }
 
 /// Tells all cores to stop, if they have not been told yet, and waits for them.
 fn stop_cores(
     senders: &[flume::Sender<ControlRequest>],
     running: Vec<RunningCore>,
-) -> Vec<Result<(), ExecutorError>> {
+) -> Vec<Result<std::io::Result<()>, ExecutorError>> {
     for sender in senders {
         // One that has ended takes no order, and needs none.
         let _ = sender.send_timeout(ControlRequest::Stop, CORE_STOP_DEADLINE);
     }
-    let join = |core: RunningCore| match core.thread.join() {
-        Ok(result) => result.map_err(|error| ExecutorError::Failed(error.to_string())),
-        Err(error) => Err(error),
-    };
-    running.into_iter().map(join).collect()
+    running.into_iter().map(|core| core.thread.join()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_core_that_could_not_be_put_together_has_not_begun() {
+        let settings = ExecutorSettings { name: "core0".to_owned(), cpu: None };
+        let (ends, ended) = flume::bounded(1);
+        let main = move || async move {
+            drop(ends);
+            Err(std::io::Error::from_raw_os_error(libc::EMFILE))
+        };
+        let thread = start_executor(&settings, main).expect("a thread");
+        let error = wait_for_end(&[], vec![RunningCore { thread, ended }]).expect_err("no core");
+        assert!(matches!(error, NodeError::CoreStart { core: 0, .. }), "{error}");
+    }
 }

@@ -294,6 +294,20 @@ fn a_node_warns_of_memory_that_is_too_small_for_a_full_cache() {
 }
 
 #[test]
+fn a_node_warns_where_values_have_to_be_so_short_that_collections_cannot_grow() {
+    for (limit, can_grow) in [("1KiB", false), ("8KiB", true)] {
+        let extra = vec![format!("--value-bytes-max={limit}")];
+        let mut cluster = Cluster::start(Shape { nodes: 1, extra, ..Shape::default() });
+        let mut connection = cluster.resp(1, 7400);
+        let mut push = || connection.call(&[b"RPUSH", b"list", &[b'e'; 100]]).expect("a reply");
+        assert_eq!((1..=200).all(|length| push() == Value::Integer(length)), can_grow);
+        assert!(cluster.terminate(1, Duration::from_secs(15)));
+        let log = std::fs::read_to_string(cluster.log_path(1)).expect("a log");
+        assert_eq!(log.contains("may not grow"), !can_grow, "with {limit}: {log}");
+    }
+}
+
+#[test]
 fn a_node_without_a_log_does_not_start_beside_one_that_would_be_outdated() {
     let mut cluster = Cluster::start(Shape { nodes: 1, ..shape() });
     cluster.kill(1);
