@@ -580,7 +580,9 @@ impl Core {
 
     /// Lets go what has room now, the oldest first, and refuses what has waited too long.
     pub(super) fn serve_waiting(&mut self, outputs: &mut Outputs) {
-        if !std::mem::take(&mut self.admission.is_stirred) {
+        // What a replica has given back is older, and nowhere that a write could recall it from.
+        // It is on its way again when the next turn comes, which is due at once.
+        if !self.returned.is_empty() || !std::mem::take(&mut self.admission.is_stirred) {
             return;
         }
         let (mut from, mut sent_bytes) = ((Line::Reads, 0), 0);

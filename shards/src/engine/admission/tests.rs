@@ -7,7 +7,8 @@ use crate::command::{Command, Expiry, Operation, PART_BYTES_MIN, SetCondition};
 use crate::contract::{
     AdmissionCounts, CoreConfig, DiskError, DiskOperation, Durability, Input, Now, Outputs,
 };
-use crate::engine::Core;
+use crate::engine::router::Parked;
+use crate::engine::{Core, Origin, Parcel};
 use crate::ids::{CoreIndex, Nanos, NodeId, ShardId, Version};
 use crate::placement::Placement;
 use crate::reply::{Reply, Status, Token};
@@ -139,6 +140,25 @@ fn a_light_request_waits_only_behind_its_own_connection_and_shard() {
     assert_eq!(lone.delayed(), 1);
     lone.set(1, 0, b"light");
     assert_eq!(lone.delayed(), 2);
+}
+
+#[test]
+fn a_write_that_gets_room_does_not_overtake_a_read_that_is_given_back_in_that_turn() {
+    let mut lone = Lone::leading();
+    lone.set(0, 1, FILLING);
+    lone.set(1, 0, HEAVY);
+    while lone.answers().is_empty() {
+        lone.sync(Ok(()));
+    }
+    assert!(lone.engine.admission.is_stirred() && lone.engine.admission.waiting_bytes() > 0);
+    let (token, mut command) = (Token { connection: 1, ..Token::default() }, Vec::new());
+    Command { key: b"key", operation: Operation::Get { peek: false } }.encode(&mut command);
+    let (origin, deadline) = (Origin::Local(token), Nanos(u64::MAX));
+    let read = Parcel { origin, ordered: false, is_read: true, command: &command, deadline };
+    lone.engine.returned.push((ShardId(0), Parked::new(token, &read)));
+    lone.step(Input::EndOfTurn);
+    assert_eq!(lone.outputs.next_deadline, lone.now.monotonic);
+    assert_eq!(lone.catch_up(), [(1, Status::NotFound), (1, Status::Ok)]);
 }
 
 /// It counts for a thirty-second of the window.
