@@ -23,6 +23,10 @@ use crate::request::ReadFrom;
 
 /// Set in the number of every batch of reads for a replica, and of no batch for a leader.
 const REPLICA_BATCH: u64 = 1 << 63;
+/// Batches whose memory is kept for the next ones: without pipelining most have a single read.
+const SPARES_MAX: usize = 64;
+/// That of one with room for more bytes is not kept.
+const SPARE_BYTES_MAX: usize = 16 << 10;
 
 /// Whether a batch with this number is one of reads for a replica.
 pub fn is_for_replica(batch: u64) -> bool {
@@ -124,6 +128,8 @@ pub struct SiblingReads {
     recalled: Option<(ShardId, u32)>,
     /// Siblings that were not heard since they have left a read unanswered.
     silent: BTreeSet<CoreIndex>,
+    /// The memory of batches that were answered, with nothing in it.
+    spares: Vec<(Vec<u8>, Vec<Item>)>,
     next_batch: u64,
     held_bytes: usize,
     held_bytes_max: usize,
@@ -138,6 +144,7 @@ impl SiblingReads {
             filling: BTreeMap::new(),
             recalled: None,
             silent: BTreeSet::new(),
+            spares: Vec::new(),
             next_batch: first_batch >> 2,
             held_bytes: 0,
             held_bytes_max,
@@ -161,7 +168,8 @@ impl SiblingReads {
         let id = *self.filling.entry(shard).or_insert_with(|| {
             let id = self.next_batch | REPLICA_BATCH;
             self.next_batch += 1;
-            self.batches.insert((shard, id), Batch { to, ..Batch::default() });
+            let (bytes, items) = self.spares.pop().unwrap_or_default();
+            self.batches.insert((shard, id), Batch { to, bytes, items, ..Batch::default() });
             id
         });
         if let Some(batch) = self.batches.get_mut(&(shard, id)) {
@@ -180,8 +188,7 @@ impl SiblingReads {
             let Some(batch) = self.batches.get_mut(&(shard, id)) else { continue };
             batch.is_sent = true;
             if batch.is_over() {
-                self.held_bytes -= batch.bytes.len();
-                self.batches.remove(&(shard, id));
+                self.retire((shard, id));
                 continue;
             }
             let Some(frame) = outbox.frame(batch.to, Lane::Turn) else { continue };
@@ -217,12 +224,21 @@ impl SiblingReads {
             returned.push(&parcel_of(batch, ordinal));
         }
         if batch.is_over() {
-            self.held_bytes -= batch.bytes.len();
-            self.batches.remove(&(shard, id));
+            self.retire((shard, id));
         }
         match returned.is_empty() {
             true => Answered::Token(token),
             false => Answered::Returned(returned),
+        }
+    }
+
+    fn retire(&mut self, name: (ShardId, u64)) {
+        let Some(Batch { mut bytes, mut items, .. }) = self.batches.remove(&name) else { return };
+        self.held_bytes -= bytes.len();
+        if self.spares.len() < SPARES_MAX && bytes.capacity() <= SPARE_BYTES_MAX {
+            bytes.clear();
+            items.clear();
+            self.spares.push((bytes, items));
         }
     }
 
@@ -319,6 +335,23 @@ mod tests {
             assert_eq!([1, 1].map(|connection| reads.recall(SHARD, connection).len()), [2, 0]);
         }
         assert_eq!([ShardId(0), SHARD].map(|shard| reads.recall(shard, 2).len()), [0, 2]);
+    }
+
+    #[test]
+    fn the_next_batch_has_the_memory_of_a_short_one_and_none_of_its_reads() {
+        for (count, is_kept) in [(100, true), (SPARE_BYTES_MAX as u32, false)] {
+            let mut reads = SiblingReads::new(1 << 20, 0);
+            (0..count).for_each(|connection| push(&mut reads, connection).expect("room"));
+            reads.filling.clear();
+            reads.batches.values_mut().for_each(|batch| batch.is_sent = true);
+            for ordinal in 0..count {
+                reads.answer((SHARD, REPLICA_BATCH), Address::default(), ordinal, Status::Ok);
+            }
+            push(&mut reads, 0).expect("room");
+            let batch = &reads.batches[&(SHARD, REPLICA_BATCH + 1)];
+            assert_eq!((&batch.bytes[..], batch.items.len()), (&b"read"[..], 1));
+            assert_eq!((batch.items.capacity() >= 100, reads.held_bytes), (is_kept, 4));
+        }
     }
 
     #[test]
