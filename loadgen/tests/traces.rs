@@ -7,6 +7,7 @@
 mod servers;
 
 use std::collections::HashMap;
+use std::net::TcpListener;
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -355,6 +356,31 @@ fn connections_that_end_lose_what_was_in_flight_and_nothing_that_waits() {
         let in_flight = u64::from(pipeline.unwrap_or(64));
         assert!(errors.not_done + errors.unknown <= errors.connections_lost * in_flight);
     }
+}
+
+#[test]
+fn an_outage_that_outlasts_the_timeout_loses_only_what_has_waited_so_long() {
+    const TIMEOUT: Duration = Duration::from_secs(1);
+    let (asked, was_asked) = std::sync::mpsc::channel();
+    // Nobody else takes a port of this address while it is free.
+    let listener = TcpListener::bind("127.97.53.9:0").expect("a port");
+    let address = listener.local_addr().expect("an address");
+    let script = move |arguments: &[Vec<u8>]| {
+        let _ = (!is_probe(arguments)).then(|| asked.send(()));
+        Act::Say(Store::default().reply(arguments))
+    };
+    let server = Server::on(listener, Arc::new(script.clone()));
+    let (pacing, base) =
+        (Pacing::Recorded { speed: 1.0 }, replaying(&server, Mode::Resp, &lines(4_000)));
+    let run = std::thread::spawn(move || measure(Options { pacing, timeout: TIMEOUT, ..base }));
+    was_asked.recv_timeout(Duration::from_secs(30)).expect("a request");
+    server.kill();
+    // This is the outage, and no wait for anything.
+    std::thread::sleep(TIMEOUT * 5 / 4);
+    let _server = Server::on(TcpListener::bind(address).expect("its port"), Arc::new(script));
+    let report = run.join().expect("a report");
+    assert_eq!(settled(&report), 4_000, "{:?}", report.errors);
+    assert!(Duration::from_nanos(report.all.max_ns) > TIMEOUT * 3 / 4, "{:?}", report.all);
 }
 
 #[test]

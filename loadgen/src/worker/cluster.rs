@@ -337,21 +337,11 @@ impl<W: Wire> Worker<W> {
 
     /// Asks for the map if it is wanted, and gives up what has waited too long.
     pub(super) fn check_routes(&mut self, now_ns: u64) {
-        let timeout_ns = self.options.timeout.as_nanos() as u64;
+        let limit_ns = now_ns.saturating_sub(self.options.timeout.as_nanos() as u64);
         let Some(routes) = &mut self.routes else { return };
-        let waits_too_long = |since_ns: u64| now_ns.saturating_sub(since_ns) > timeout_ns;
-        // Of a queue that has not moved for so long, those go that were due before.
-        let mut give_up = |queue: &mut VecDeque<Flight>, since_ns: u64| {
-            while waits_too_long(since_ns)
-                && queue.front().is_some_and(|first| waits_too_long(first.intended_ns))
-                && let Some(flight) = queue.pop_front()
-            {
-                self.sink.failed(flight, Failure::Lost(client::Class::NotDone));
-            }
-        };
-        give_up(&mut routes.homeless, routes.homeless_since_ns);
+        self.sink.give_up_overdue(&mut routes.homeless, routes.homeless_since_ns, limit_ns);
         for endpoint in self.endpoints.iter_mut() {
-            give_up(&mut endpoint.parked, endpoint.parked_since_ns);
+            self.sink.give_up_overdue(&mut endpoint.parked, endpoint.parked_since_ns, limit_ns);
             // A server that leads but is out of reach may have lost its office.
             let out_of_reach = endpoint.leads && !endpoint.parked.is_empty();
             routes.map_wanted |= out_of_reach && waits_too_long_for_map(endpoint, now_ns);

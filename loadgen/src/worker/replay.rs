@@ -166,7 +166,7 @@ impl<W: Wire> Worker<W> {
         if self.waiting == 0 {
             return;
         }
-        let timeout_ns = self.options.timeout.as_nanos() as u64;
+        let limit_ns = now_ns.saturating_sub(self.options.timeout.as_nanos() as u64);
         for index in 0..self.connections.len() {
             let connection = &mut self.connections[index];
             if connection.waiting.is_empty() || connection.state == State::Open {
@@ -176,14 +176,9 @@ impl<W: Wire> Worker<W> {
                 self.forget(index);
                 continue;
             }
-            let waited_ns = now_ns.saturating_sub(connection.waiting_since_ns);
-            if waited_ns > timeout_ns {
-                self.waiting -= connection.waiting.len();
-                for flight in connection.waiting.drain(..) {
-                    self.sink.failed(flight, Failure::Lost(client::Class::NotDone));
-                }
-            }
-            if waited_ns > OUT_OF_REACH_NS {
+            let since_ns = connection.waiting_since_ns;
+            self.waiting -= self.sink.give_up_overdue(&mut connection.waiting, since_ns, limit_ns);
+            if now_ns.saturating_sub(since_ns) > OUT_OF_REACH_NS {
                 self.want_map();
             }
         }

@@ -1,5 +1,7 @@
 //! Where answers end: each is checked, measured, and settles its request.
 
+use std::collections::VecDeque;
+
 use client::{Answer, Class, Redirect, RedirectScope};
 
 use crate::connection::{Flight, Purpose};
@@ -183,6 +185,23 @@ impl Sink {
         if let Purpose::Operation(kind) = flight.purpose {
             self.failed(flight, Failure::Lost(Class::of_unanswered(kind.is_read())));
         }
+    }
+
+    /// Of a `queue` that has not moved since before `limit_ns`, gives up those that were due before
+    /// that as well. The younger ones belong to the tail of an outage. Returns how many went.
+    pub fn give_up_overdue(
+        &mut self,
+        queue: &mut VecDeque<Flight>,
+        since_ns: u64,
+        limit_ns: u64,
+    ) -> usize {
+        let before = queue.len();
+        while queue.front().is_some_and(|first| since_ns.max(first.intended_ns) < limit_ns)
+            && let Some(flight) = queue.pop_front()
+        {
+            self.failed(flight, Failure::Lost(client::Class::NotDone));
+        }
+        before - queue.len()
     }
 
     /// An operation failed. Anything else is passed over.
