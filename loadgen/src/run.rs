@@ -158,7 +158,7 @@ fn probe(options: &Options) -> Result<Option<ClusterMap>, Error> {
             client::Error::Connect { address, source } => Error::Connect { address, source },
             other => Error::Protocol(format!("no cluster map: {other}")),
         })?;
-        return check_leaders(&map).map(|()| Some(map));
+        return check_leaders(options, &map).map(|()| Some(map));
     }
     let Some(protocol) = options.mode.protocol() else {
         options.addresses.iter().try_for_each(|address| etcd::probe(options, address))?;
@@ -235,14 +235,31 @@ fn probe_read_from(options: &Options, address: &Address) -> Result<(), Error> {
     Err(Error::Protocol(format!("{address} does not do what --read-from asks for: {error}")))
 }
 
-/// Servers in containers often name each other by hosts that only they know. Requests for them
-/// would time out, and nothing would say why.
-fn check_leaders(map: &ClusterMap) -> Result<(), Error> {
+/// Servers in containers often name each other by hosts that only they know, and one of many may
+/// have another certificate or password. Requests for them would fail, and nothing would say why.
+/// A leader that is only out of reach is no reason not to begin.
+fn check_leaders(options: &Options, map: &ClusterMap) -> Result<(), Error> {
+    let (access, deadline) = (&options.access, Instant::now() + PROBE_MAX);
     let leaders: BTreeSet<_> = (0..SLOTS).filter_map(|slot| map.leader(slot)).collect();
     for address in leaders.into_iter().filter_map(|leader| map.servers().get(usize::from(leader))) {
         address.resolve().map_err(|error| {
             Error::Protocol(format!("the cluster map names {address}, not known here: {error}"))
         })?;
+        if access.credentials.is_none() && access.encryption.is_none() {
+            continue;
+        }
+        match fetch_map(std::slice::from_ref(address), &mut 0, access, ReadFrom::Leader, deadline) {
+            Err(error @ client::Error::NotAdmitted { .. }) => {
+                return Err(Error::Protocol(error.to_string()));
+            }
+            // So a handshake fails.
+            Err(client::Error::Connect { address, source })
+                if source.kind() == io::ErrorKind::InvalidData =>
+            {
+                return Err(Error::Connect { address, source });
+            }
+            _ => {}
+        }
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use loadgen::{Access, Credentials, Error, Mode, Options, ValueSize, run};
 use proto::memcached::{Command, Status};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ClientConfig, ServerConfig, ServerConnection, StreamOwned};
-use servers::{Act, Server, Store, converse, is, measure, options, settled};
+use servers::{Act, Server, Store, converse, is, measure, options, settled, slots};
 use sockets::encryption::{provider, trusting};
 
 /// What a server shows to prove who it is, and how its clients have to trust it.
@@ -125,6 +125,29 @@ fn a_server_that_cannot_be_trusted_gets_no_request() {
         assert!(error.to_string().contains("certificate"), "{error}");
     }
     assert_eq!(refused.load(Ordering::Relaxed), 0);
+}
+
+#[test]
+fn a_leader_that_only_the_map_names_has_to_take_the_password_and_be_trusted_too() {
+    let ((own, trusted), (foreign, _)) = (certificate(), certificate());
+    for (encryption, password, word) in
+        [(&own, "other", "WRONGPASS"), (&foreign, "secret", "certificate")]
+    {
+        let (second, _) = guarded(Some(Arc::clone(encryption)));
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let leaders = [listener.local_addr().expect("an address").into(), second.address.clone()];
+        let own = Arc::clone(&own);
+        let first = Server::conversing(listener, move |stream| {
+            let (session, map) = (ServerConnection::new(Arc::clone(&own)), slots(&leaders, 8_192));
+            converse(StreamOwned::new(session.expect("a session"), stream), &move |arguments| {
+                Act::Say(if is(arguments, "CLUSTER") { map.clone() } else { b"+OK\r\n".to_vec() })
+            });
+        });
+        let access = Access { encryption: Some(Arc::clone(&trusted)), ..knowing(password) };
+        let options = Options { access, ..options(&first, Mode::RespCluster) };
+        let error = run(options, &mut |_| {}).map(drop).expect_err("no run").to_string();
+        assert!(error.contains(word) && error.contains(&second.address.to_string()), "{error}");
+    }
 }
 
 #[test]

@@ -349,7 +349,8 @@ impl Cluster {
     }
 }
 
-fn slots(addresses: &[Address], border: u64) -> Vec<u8> {
+/// The reply to CLUSTER SLOTS by which the second address has the slots from `border` on.
+pub fn slots(addresses: &[Address], border: u64) -> Vec<u8> {
     let ranges = [(0, border), (border, 16_384)];
     let ranges = ranges.iter().zip(addresses).filter(|((first, end), _)| first < end);
     let texts: Vec<String> = ranges
