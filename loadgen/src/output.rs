@@ -28,6 +28,8 @@ pub struct ResultFile {
     path: PathBuf,
     /// Its name until then. A device or a pipe cannot be replaced and is written itself.
     beside: Option<PathBuf>,
+    /// Whether it is an older file that is written itself, and was not emptied yet.
+    has_older: bool,
     out: BufWriter<File>,
 }
 
@@ -42,28 +44,39 @@ impl ResultFile {
             beside.push(".incomplete");
             if let Ok(file) = File::create(&beside) {
                 let beside = Some(beside.into());
-                return Ok(ResultFile { path, beside, out: BufWriter::new(file) });
+                return Ok(ResultFile {
+                    path,
+                    beside,
+                    has_older: false,
+                    out: BufWriter::new(file),
+                });
             }
         }
-        let file = File::create(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-        Ok(ResultFile { path, beside: None, out: BufWriter::new(file) })
+        let has_older = path.is_file();
+        let file = File::options().write(true).create(true).truncate(false).open(&path);
+        let file = file.map_err(|error| format!("{}: {error}", path.display()))?;
+        Ok(ResultFile { path, beside: None, has_older, out: BufWriter::new(file) })
     }
 
     /// Writes all of it.
     pub fn write_whole(mut self, text: &str) -> Result<(), String> {
-        let written = self.out.write_all(text.as_bytes());
+        let written = self.write_all(text.as_bytes());
         written.map_err(|error| self.failed(&error))?;
         self.finish()
     }
 
     /// It is complete.
     pub fn finish(mut self) -> Result<(), String> {
-        self.out.flush().map_err(|error| self.failed(&error))?;
+        self.drop_older().and_then(|()| self.out.flush()).map_err(|error| self.failed(&error))?;
         let Some(beside) = &self.beside else { return Ok(()) };
         // A file that is mounted by itself, as into a container, cannot be replaced.
         let taken =
             fs::rename(beside, &self.path).or_else(|_| fs::copy(beside, &self.path).map(drop));
         taken.map_err(|error| self.failed(&error))
+    }
+
+    fn drop_older(&mut self) -> io::Result<()> {
+        if std::mem::take(&mut self.has_older) { self.out.get_ref().set_len(0) } else { Ok(()) }
     }
 
     fn failed(&self, error: &io::Error) -> String {
@@ -73,6 +86,7 @@ impl ResultFile {
 
 impl Write for ResultFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.drop_older()?;
         self.out.write(bytes)
     }
 

@@ -193,6 +193,20 @@ fn a_run_that_cannot_begin_leaves_older_reports_and_nothing_else() {
 }
 
 #[test]
+fn a_report_beside_which_nothing_can_be_written_stays_until_there_is_a_new_one() {
+    let folder = Folder::new("in-place");
+    let (kept, older) = (folder.file("kept.json"), "older".repeat(100_000));
+    fs::write(&kept, &older).expect("a file");
+    fs::create_dir(folder.file("kept.json.incomplete")).expect("something in the way");
+    assert_eq!(loadgen(&["--addr", "127.97.53.3:1", "--json", &kept]).status.code(), Some(1));
+    assert!(fs::read_to_string(&kept).expect("a file") == older);
+    let (_server, flags) = short_run();
+    let flags: Vec<_> = flags.iter().map(String::as_str).chain(["--json", &kept]).collect();
+    assert_eq!(loadgen(&flags).status.code(), Some(0));
+    assert!(!fs::read_to_string(&kept).expect("a file").contains("older"));
+}
+
+#[test]
 fn a_reader_that_goes_away_is_no_failure_and_a_full_disk_is_one_without_a_panic() {
     let (_server, flags) = short_run();
     let run = |stdout: Stdio| {
