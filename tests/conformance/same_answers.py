@@ -458,6 +458,8 @@ class Commands:
         add = [b"XADD", key, *options, new, *fields]
         group, consumer = self.pick(b"g1", b"g1", b"g2", b""), self.pick(b"c1", b"c2", b"c3")
         ids = [self.entry_id() for _ in range(self.pick(1, 1, 3))]
+        # redis-server claims an entry as often as it is named.
+        claimed = {id.removesuffix(b"-0"): id for id in ids}.values()
         first, last = self.bounds_of_ids()
         count = self.pick([], [b"COUNT", self.pick(b"0", b"1", b"3", b"100", b"-1", b"x")])
         only_ids = self.pick([], [b"JUSTID"])
@@ -484,7 +486,7 @@ class Commands:
             [b"XPENDING", key, group],
             [b"XPENDING", key, group, first, last, self.pick(b"1", b"100"),
              *self.pick([], [consumer])],
-            [b"XCLAIM", key, group, consumer, b"0", *ids, *claims, *only_ids],
+            [b"XCLAIM", key, group, consumer, b"0", *claimed, *claims, *only_ids],
             [b"XAUTOCLAIM", key, group, consumer, self.pick(b"0", b"0", b"100000"), first, *count,
              *only_ids],
             [b"XINFO", self.pick(b"STREAM", b"GROUPS", b"groups"), key],
