@@ -28,8 +28,8 @@
 //! cut. An invalid frame before a valid one was durable once: *damage*, and the log is refused,
 //! since a replica that forgot what it acknowledged could elect a leader that never knew it. So
 //! that the last frame of a quiet log is not mistaken for a torn one, an empty frame, the *seal*,
-//! follows it after a tick. After a restart the writer begins a new segment; nothing is ever
-//! written behind a torn tail.
+//! follows it after a whole tick without a write. After a restart the writer begins a new segment;
+//! nothing is ever written behind a torn tail.
 //!
 //! # Checkpoints
 //!

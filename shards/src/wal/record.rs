@@ -71,8 +71,6 @@ pub struct CheckpointRecord {
 pub(super) enum Record<'a> {
     /// Whose log this is.
     Segment(LogIdentity),
-    /// The same, written by a program whose logs have this format.
-    OtherFormat(u32),
     Replica(ReplicaRecord),
     HardState(HardState),
     Entries(EntryRefs<'a>),
@@ -215,12 +213,25 @@ fn decode_formation(reader: &mut Reader<'_>) -> Option<Formation> {
     (!members.is_empty()).then_some(Formation { epoch, members })
 }
 
+/// Takes the kind, the shard and the content of the next record off `reader`. So far all formats
+/// have to be alike.
+fn next_undecoded<'a>(reader: &mut Reader<'a>) -> Option<(u8, ShardId, Reader<'a>)> {
+    let (kind, shard) = (reader.u8()?, ShardId(reader.u16()?));
+    let length = reader.u32()? as usize;
+    Some((kind, shard, Reader(reader.take(length)?)))
+}
+
+/// The format that the first frame of a segment names. It does so behind other records, which mean
+/// nothing before that is known.
+pub(super) fn format_of(payload: &[u8]) -> Option<u32> {
+    let mut reader = Reader(payload);
+    let mut records = std::iter::from_fn(|| next_undecoded(&mut reader));
+    records.find(|(kind, ..)| *kind == kind::SEGMENT)?.2.u32()
+}
+
 /// Takes the next record off `reader`, with its shard.
 pub(super) fn next<'a>(reader: &mut Reader<'a>) -> Option<(ShardId, Record<'a>)> {
-    let kind = reader.u8()?;
-    let shard = ShardId(reader.u16()?);
-    let length = reader.u32()? as usize;
-    let mut content = Reader(reader.take(length)?);
+    let (kind, shard, mut content) = next_undecoded(reader)?;
     let record = decode(kind, &mut content)?;
     content.0.is_empty().then_some((shard, record))
 }
@@ -228,11 +239,7 @@ pub(super) fn next<'a>(reader: &mut Reader<'a>) -> Option<(ShardId, Record<'a>)>
 fn decode<'a>(kind: u8, content: &mut Reader<'a>) -> Option<Record<'a>> {
     Some(match kind {
         kind::SEGMENT => {
-            let version = content.u32()?;
-            if !matches!(version, super::OLDEST_FORMAT_VERSION..=super::FORMAT_VERSION) {
-                content.rest();
-                return Some(Record::OtherFormat(version));
-            }
+            let _format = content.u32()?;
             let (node, core) = (NodeId(content.u16()?), CoreIndex(content.u16()?));
             let (cluster, layout) = (content.u64()?, content.u64()?);
             Record::Segment(LogIdentity { cluster, node, layout, core })
@@ -274,27 +281,4 @@ fn decode<'a>(kind: u8, content: &mut Reader<'a>) -> Option<Record<'a>> {
         kind::CHECKPOINT_END => Record::CheckpointEnd(content.u64()?),
         _ => return None,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_log_of_another_version_says_so() {
-        let mut bytes = Vec::new();
-        let identity = LogIdentity { cluster: 1, node: NodeId(1), layout: 1, core: CoreIndex(0) };
-        push_segment(&mut bytes, identity);
-        let own = next(&mut Reader(&bytes));
-        assert!(matches!(own, Some((_, Record::Segment(found))) if found == identity));
-        bytes[7] += 1;
-        let other = next(&mut Reader(&bytes));
-        let later = super::super::FORMAT_VERSION + 1;
-        assert!(matches!(other, Some((_, Record::OtherFormat(version))) if version == later));
-        for version in [3, 4] {
-            bytes[7] = version;
-            let former = next(&mut Reader(&bytes));
-            assert!(matches!(former, Some((_, Record::Segment(found))) if found == identity));
-        }
-    }
 }

@@ -248,6 +248,12 @@ fn read_segment<'a>(
         if expected.is_some_and(|expected| expected != sequence) {
             break;
         }
+        if !is_named
+            && let Some(format) = record::format_of(payload)
+            && !(super::OLDEST_FORMAT_VERSION..=super::FORMAT_VERSION).contains(&format)
+        {
+            return Err(ReadError::OtherFormat(format));
+        }
         is_named |= read_frame(identity, segment, payload, log)?;
         if !is_named {
             return damaged(format!("segment {} does not say whose it is", segment.number));
@@ -289,9 +295,6 @@ fn read_frame<'a>(
         let Some((shard, record)) = record::next(&mut reader) else {
             return damaged(format!("segment {} holds an unknown record", segment.number));
         };
-        if let Record::OtherFormat(version) = record {
-            return Err(ReadError::OtherFormat(version));
-        }
         if let Record::Segment(found) = record {
             if found != identity {
                 return Err(ReadError::Foreign(found));
@@ -316,7 +319,7 @@ fn read_frame<'a>(
 impl<'a> ShardLog<'a> {
     fn take(&mut self, segment: u64, record: Record<'a>) -> Result<(), &'static str> {
         match record {
-            Record::Segment(_) | Record::OtherFormat(_) => {}
+            Record::Segment(_) => {}
             Record::Replica(record) => {
                 if self.record.as_ref().is_none_or(|known| known.id != record.id) {
                     *self = ShardLog { start: segment, ..ShardLog::default() };

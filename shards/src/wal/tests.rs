@@ -338,7 +338,7 @@ fn sealed_log() -> (Play, (u64, usize)) {
         let operation = play.writer.next_write().expect("a write");
         play.complete(&operation);
     }
-    play.writer.tick();
+    (0..2).for_each(|_| play.writer.tick());
     let operation = play.writer.next_write().expect("a seal");
     play.complete(&operation);
     let DiskOperation::Write { segment, offset, .. } = operation else { panic!("not a write") };
@@ -689,8 +689,47 @@ fn frames_get_the_memory_of_earlier_ones_until_the_log_is_quiet() {
     assert_eq!(reused(&mut writer, 6), 2, "as many as may be kept");
     assert_eq!(reused(&mut writer, 0), 0, "the seal");
     writer.recycle(Vec::with_capacity(ROOM_BYTES));
-    writer.tick();
+    (0..2).for_each(|_| writer.tick());
     assert_eq!(reused(&mut writer, 6), 0);
+}
+
+#[test]
+fn ticks_add_no_write_to_a_log_in_use_and_seal_it_once_it_is_quiet() {
+    let mut writer = Writer::resume(IDENTITY, SEGMENT, &Recovered::default());
+    let written_bytes = |writer: &mut Writer| {
+        let bytes = writer.next_frame_bytes();
+        let Some(DiskOperation::Write { id, .. }) = writer.next_write() else { return None };
+        writer.complete(id);
+        Some(bytes)
+    };
+    for _ in 0..3 {
+        writer.entries(ShardId(0), [EntryRef::from(&Entry::default())].into_iter());
+        writer.want();
+        assert!(written_bytes(&mut writer).is_some());
+        writer.hard_state(ShardId(0), &HardState::default());
+        writer.tick();
+        assert_eq!(written_bytes(&mut writer), None);
+    }
+    let has_records = [(); 3].map(|()| {
+        writer.tick();
+        written_bytes(&mut writer).map(|bytes| bytes > 0)
+    });
+    assert_eq!(has_records, [Some(true), Some(false), None]);
+}
+
+#[test]
+fn a_log_of_a_later_format_is_not_taken_for_damaged_whatever_its_records_are() {
+    let mut frame = vec![0; FRAME_HEADER_BYTES];
+    frame.extend_from_slice(&[99, 0, 0, 1, 0, 0, 0, 7]);
+    let version_at = frame.len() + 7;
+    record::push_segment(&mut frame, IDENTITY);
+    for (version, is_known) in [(FORMAT_VERSION + 1, false), (2, false), (3, true), (7, true)] {
+        let mut bytes = frame.clone();
+        bytes[version_at..][..4].copy_from_slice(&u32::to_le_bytes(version));
+        writer::seal(&mut bytes, 5, 1, BatchNumber(1));
+        let error = Files(BTreeMap::from([(1, bytes)])).read().expect_err("an unknown record");
+        assert_eq!(error != ReadError::OtherFormat(version), is_known, "{error}");
+    }
 }
 
 /// A log may have been written by an earlier build.

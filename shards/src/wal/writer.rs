@@ -84,6 +84,8 @@ pub struct Writer {
     first: BatchNumber,
     /// Somebody waits for frames up to this one.
     wanted: Option<BatchNumber>,
+    /// Whether anybody has waited for one since the last tick.
+    was_wanted: bool,
     under_way: Option<(u64, BatchNumber)>,
     next_operation: u64,
     /// Whether the last frame written has records, so that a seal must follow it.
@@ -122,6 +124,7 @@ impl Writer {
             batches: VecDeque::from([vec![0; FRAME_HEADER_BYTES]]),
             first: BatchNumber(recovered.next_sequence),
             wanted: None,
+            was_wanted: false,
             under_way: None,
             next_operation: 1,
             is_unsealed: false,
@@ -318,13 +321,18 @@ impl Writer {
     /// Somebody waits for everything that was added.
     pub fn want(&mut self) {
         self.wanted = Some(self.batch());
+        self.was_wanted = true;
     }
 
-    /// Once per tick: what nobody waits for is written too, and a quiet log sealed. One that is
-    /// sealed needs no spare memory.
+    /// Once per tick: in a quiet log what nobody waits for is written too, and then the seal. One
+    /// that is sealed needs no spare memory. In a log that is in use the next write does both, and
+    /// would have to wait for that of the tick.
     pub fn tick(&mut self) {
+        if std::mem::take(&mut self.was_wanted) {
+            return;
+        }
         match self.wanted {
-            None if self.has_records() || self.is_unsealed => self.want(),
+            None if self.has_records() || self.is_unsealed => self.wanted = Some(self.batch()),
             None => self.spares.clear(),
             Some(_) => {}
         }
@@ -471,7 +479,7 @@ impl Writer {
 }
 
 /// Fills in the header, and zeros up to the next block.
-fn seal(bytes: &mut Vec<u8>, watermark: u32, segment: u64, batch: BatchNumber) {
+pub(super) fn seal(bytes: &mut Vec<u8>, watermark: u32, segment: u64, batch: BatchNumber) {
     // Written with another length, it would take the whole log with it at the next start.
     let Ok(length) = u32::try_from(bytes.len()) else { panic!("a frame of {} bytes", bytes.len()) };
     bytes[0..4].copy_from_slice(&FRAME_MAGIC.to_le_bytes());
