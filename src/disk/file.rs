@@ -26,6 +26,9 @@ impl SegmentFile {
     pub fn open(path: &Path) -> io::Result<Self> {
         let file = open_direct(path, libc::O_DSYNC)?;
         lock(&file)?;
+        // Recovery has read it, if it is used again. A direct write over pages in the cache waits
+        // for a thread of the kernel to drop them. Without this advice it is only slower.
+        let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
         Ok(SegmentFile(file))
     }
 

@@ -64,6 +64,27 @@ fn wait_for(what: &str, mut is_true: impl FnMut() -> bool) {
 }
 
 #[test]
+fn a_file_that_was_read_leaves_the_page_cache_when_it_becomes_a_segment() {
+    let mut file = tempfile::NamedTempFile::new().expect("a file");
+    std::io::Write::write_all(&mut file, &[7; BYTES as usize]).expect("written");
+    file.as_file().sync_all().expect("durable");
+    let cached_pages = || {
+        // SAFETY: nobody else knows the file, and the map is not read.
+        let map = unsafe { memmap2::Mmap::map(file.as_file()) }.expect("a map");
+        let mut pages = vec![0_u8; map.len().div_ceil(rustix::param::page_size())];
+        let start = map.as_ptr().cast_mut().cast();
+        // SAFETY: there is a byte for each page of the map.
+        assert_eq!(unsafe { libc::mincore(start, map.len(), pages.as_mut_ptr()) }, 0);
+        pages.iter().filter(|&page| page & 1 == 1).count()
+    };
+    // Where files are in memory, the cache is all there is of them.
+    if rustix::fs::fstatfs(file.as_file()).expect("a file system").f_type == libc::TMPFS_MAGIC {
+        return;
+    }
+    wait_for("no page is left", || SegmentFile::open(file.path()).is_ok() && cached_pages() == 0);
+}
+
+#[test]
 fn what_was_written_is_in_the_file_of_its_segment() {
     let directory = tempfile::tempdir().expect("a directory");
     with_writer(directory.path(), async |mut writer| {
