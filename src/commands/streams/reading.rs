@@ -65,6 +65,8 @@ struct Reading {
     consumer: Option<[Vec<u8>; 2]>,
     options: u8,
     count: i64,
+    /// Whether a read is no use of its key.
+    peek: bool,
 }
 
 impl Reading {
@@ -93,7 +95,7 @@ impl Reading {
     /// The operation that an encoded call is.
     fn operation<'c>(&self, call: &'c [u8]) -> Operation<'c> {
         match self.consumer {
-            None => Operation::Ask { call, peek: false },
+            None => Operation::Ask { call, peek: self.peek },
             Some(_) => Operation::Change { call },
         }
     }
@@ -364,6 +366,8 @@ impl Reader {
             }
             (Status::NotFound, Wanted::Now) => stream.wanted = Wanted::After(StreamId::MIN),
             (Status::NotFound, _) if !is_consumer => {}
+            // It may be a stream again before the wait is over.
+            (Status::WrongKind, _) if !is_consumer && self.counted.is_some() => {}
             (status, _) => self.note_failure(place, status),
         }
     }
@@ -498,7 +502,8 @@ pub(super) fn render_one(
 
 /// XREAD \[COUNT count\] \[BLOCK ms\] STREAMS key \[key ...\] id \[id ...\]
 pub(crate) fn read(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>) {
-    read_streams(execution, arguments, 1, Reading::default(), "xread");
+    let reading = Reading { peek: execution.connection.replies.is_peeking(), ..Reading::default() };
+    read_streams(execution, arguments, 1, reading, "xread");
 }
 
 /// XREADGROUP GROUP group consumer \[COUNT count\] \[BLOCK ms\] \[NOACK\] STREAMS key \[key ...\]

@@ -1,6 +1,7 @@
 //! Commands that wait for entries of a stream. What streams answer is compared with redis-server in
 //! `tests/conformance`.
 
+use shards::command::{Command, Operation};
 use shards::reply::{Reply, Status};
 use shards::request::ReadFrom;
 use shards::store::Opening;
@@ -43,6 +44,34 @@ fn who_has_lined_up_looks_once_more_at_once_for_what_came_on_his_way_there() {
         rig.now.monotonic.0 += pause.as_nanos() as u64;
     }
     assert_eq!(rig.sent.len(), 4, "it asks behind each pause");
+}
+
+#[test]
+fn a_key_of_another_kind_is_an_error_at_first_and_none_for_who_waits_already() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.fail_with(Some(Status::WrongKind));
+    assert!(rig.command("XREAD BLOCK 0 STREAMS s 0").starts_with("-WRONGTYPE"));
+    rig.fail_with(None);
+    assert_eq!(rig.command("XREAD BLOCK 0 STREAMS s 0"), "");
+    let waiter = rig.waiting.asked.last().and_then(|wait| wait.waiter).expect("it lines up");
+    rig.fail_with(Some(Status::WrongKind));
+    assert!(rig.session.offer(waiter.sequence, waiter.part));
+    assert!(at_once(&mut rig).is_empty());
+    assert_eq!(rig.waiting.clients.count(), 1);
+}
+
+#[test]
+fn a_connection_that_only_looks_uses_no_stream() {
+    for request in ["XREAD STREAMS s 0\r\n", "XREAD BLOCK 0 STREAMS s t 0 $\r\n"] {
+        for (switch, expected) in [("ON", true), ("OFF", false)] {
+            let mut rig = Rig::new(PortKind::AnyCore);
+            rig.command(&format!("CLIENT NO-TOUCH {switch}"));
+            rig.feed(request.as_bytes());
+            let sent = rig.requests.command_bytes(&rig.requests.requests()[0]);
+            let operation = Command::decode(sent).expect("a command").0.operation;
+            assert!(matches!(operation, Operation::Ask { peek, .. } if peek == expected));
+        }
+    }
 }
 
 #[test]
