@@ -9,7 +9,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, OnceLock};
-use std::thread::JoinHandle;
+use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant, SystemTime};
 
 use client::{
@@ -108,7 +108,7 @@ pub fn run(options: Options, progress: &mut dyn FnMut(&Second)) -> Result<Report
             clock,
         };
         let name = format!("loadgen-{index}");
-        let thread = std::thread::Builder::new().name(name).spawn(move || setup.work());
+        let thread = Builder::new().name(name).spawn(move || setup.work());
         threads.push(thread.map_err(Error::System)?);
     }
     drop(sender);
@@ -144,7 +144,7 @@ fn happening(
             .get()
             .map_or(Vec::new(), |times| happen(plans, clock, *times, &ended, stop.as_deref()))
     };
-    let thread = std::thread::Builder::new().name("events".into()).spawn(body);
+    let thread = Builder::new().name("events".into()).spawn(body);
     thread.map(Some).map_err(Error::System)
 }
 
@@ -158,7 +158,8 @@ fn probe(options: &Options) -> Result<Option<ClusterMap>, Error> {
             client::Error::Connect { address, source } => Error::Connect { address, source },
             other => Error::Protocol(format!("no cluster map: {other}")),
         })?;
-        return check_leaders(options, &map).map(|()| Some(map));
+        check_leaders(&map)?;
+        return check_access(options, &map).map(|()| Some(map));
     }
     let Some(protocol) = options.mode.protocol() else {
         options.addresses.iter().try_for_each(|address| etcd::probe(options, address))?;
@@ -235,33 +236,54 @@ fn probe_read_from(options: &Options, address: &Address) -> Result<(), Error> {
     Err(Error::Protocol(format!("{address} does not do what --read-from asks for: {error}")))
 }
 
-/// Servers in containers often name each other by hosts that only they know, and one of many may
-/// have another certificate or password. Requests for them would fail, and nothing would say why.
-/// A leader that is only out of reach is no reason not to begin.
-fn check_leaders(options: &Options, map: &ClusterMap) -> Result<(), Error> {
-    let (access, deadline) = (&options.access, Instant::now() + PROBE_MAX);
+/// Servers in containers often name each other by hosts that only they know. Requests for them
+/// would time out, and nothing would say why.
+fn check_leaders(map: &ClusterMap) -> Result<(), Error> {
     let leaders: BTreeSet<_> = (0..SLOTS).filter_map(|slot| map.leader(slot)).collect();
     for address in leaders.into_iter().filter_map(|leader| map.servers().get(usize::from(leader))) {
         address.resolve().map_err(|error| {
             Error::Protocol(format!("the cluster map names {address}, not known here: {error}"))
         })?;
-        if access.credentials.is_none() && access.encryption.is_none() {
-            continue;
-        }
-        match fetch_map(std::slice::from_ref(address), &mut 0, access, ReadFrom::Leader, deadline) {
+    }
+    Ok(())
+}
+
+/// One of the servers that a run will ask may have another certificate or password than the first.
+/// One that is only out of reach is no reason not to begin, nor to wait with asking the others.
+fn check_access(options: &Options, map: &ClusterMap) -> Result<(), Error> {
+    const AT_ONCE: usize = 64;
+    let access = &options.access;
+    if access.credentials.is_none() && access.encryption.is_none() {
+        return Ok(());
+    }
+    let check = |address| {
+        let (server, deadline) = (std::slice::from_ref(address), Instant::now() + PROBE_MAX);
+        match fetch_map(server, &mut 0, access, ReadFrom::Leader, deadline) {
             Err(error @ client::Error::NotAdmitted { .. }) => {
-                return Err(Error::Protocol(error.to_string()));
+                Err(Error::Protocol(error.to_string()))
             }
             // So a handshake fails.
             Err(client::Error::Connect { address, source })
                 if source.kind() == io::ErrorKind::InvalidData =>
             {
-                return Err(Error::Connect { address, source });
+                Err(Error::Connect { address, source })
             }
-            _ => {}
+            _ => Ok(()),
         }
-    }
-    Ok(())
+    };
+    let asked_max = if options.read_from == ReadFrom::Leader { 1 } else { usize::MAX };
+    let asked: BTreeSet<_> =
+        (0..SLOTS).flat_map(|slot| map.holders(slot).iter().take(asked_max)).collect();
+    let asked: Vec<_> =
+        asked.into_iter().filter_map(|&server| map.servers().get(usize::from(server))).collect();
+    asked.chunks(AT_ONCE).try_for_each(|some| {
+        std::thread::scope(|scope| {
+            let start = |&address| Builder::new().spawn_scoped(scope, move || check(address));
+            let threads = some.iter().map(start).collect::<io::Result<Vec<_>>>();
+            let mut threads = threads.map_err(Error::System)?.into_iter();
+            threads.try_for_each(|thread| thread.join().map_err(|_| Error::Worker)?)
+        })
+    })
 }
 
 /// The share of thread `index`: all shares together are the whole.

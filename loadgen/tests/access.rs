@@ -151,6 +151,22 @@ fn a_leader_that_only_the_map_names_has_to_take_the_password_and_be_trusted_too(
 }
 
 #[test]
+fn a_replica_that_is_to_read_has_to_take_the_password_however_many_leaders_are_silent() {
+    let (replica, _) = guarded(None);
+    let silent: Vec<_> = (0..5).map(|_| Server::new(|_| Act::Ignore)).collect();
+    let named = |server: &Server| format!("*2\r\n$9\r\n127.0.0.1\r\n:{}\r\n", server.address.port);
+    let holders: String = silent.iter().chain([&replica]).map(named).collect();
+    let map = format!("*1\r\n*8\r\n:0\r\n:16383\r\n{holders}");
+    let seed = Server::new(move |arguments| {
+        Act::Say(if is(arguments, "CLUSTER") { map.clone() } else { "+OK\r\n".into() }.into())
+    });
+    let (access, read_from) = (knowing("other"), client::ReadFrom::Stale);
+    let options = Options { access, read_from, ..options(&seed, Mode::RespCluster) };
+    let error = run(options, &mut |_| {}).map(drop).expect_err("no run").to_string();
+    assert!(error.contains("WRONGPASS"), "{error}");
+}
+
+#[test]
 fn why_a_server_is_not_trusted_is_told_although_the_deadline_cuts_a_later_attempt_short() {
     let ((own, _), (_, trusted)) = (certificate(), certificate());
     let has_answered = AtomicBool::new(false);
