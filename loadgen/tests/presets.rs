@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use loadgen::{Arrivals, Mode, Options, Pacing, Preset, Shape};
-use servers::{Act, Server, Store, is, is_probe, measure, options, settled};
+use servers::{Act, Cluster, Server, Store, is, is_probe, measure, options, settled};
 
 fn preset(preset: Preset, server: &Server) -> Options {
     let mut options = options(server, Mode::Resp);
@@ -51,6 +51,25 @@ fn a_read_modify_write_is_a_read_and_then_a_write_of_the_same_key_and_one_operat
         assert!(report.writes.count.abs_diff(2000) < 190, "{}", report.writes.count);
         assert_eq!(report.setting.writes, "read-modify-write");
     }
+}
+
+#[test]
+fn the_write_behind_a_read_does_not_wait_for_the_backlog_of_a_cluster_again() {
+    let cluster = Cluster::new(16_384, None);
+    let report = measure(Options {
+        mode: Mode::RespCluster,
+        pacing: Pacing::Open { shape: Shape::Constant(1e6), arrivals: Arrivals::Constant },
+        connections: 1,
+        pipeline: Some(1),
+        requests: Some(500),
+        timeout: Duration::from_secs(30),
+        ..preset(Preset::F, &cluster.servers[0])
+    });
+    let log = cluster.stores[0].log.lock().expect("a lock");
+    let follows =
+        |pair: &&[Vec<String>]| pair[1][0] == "SET" && pair[0][..2] == ["GET", &pair[1][1]];
+    assert!(report.writes.count > 100);
+    assert_eq!(log.windows(2).filter(follows).count() as u64, report.writes.count);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use loadgen::{Arrivals, Misses, Mode, Options, Pacing, Report, Shape, Trace, mix};
-use servers::{Act, Cluster, Server, Store, is_probe, measure, options, settled};
+use servers::{Act, Cluster, Server, Store, is, is_probe, measure, options, settled, slots};
 
 /// A line of a trace.
 #[derive(Clone, Debug)]
@@ -151,6 +151,50 @@ fn a_map_that_is_out_of_date_costs_a_replay_redirects_and_no_request() {
         assert_eq!((report.all.count, settled(&report)), (4000 + replayed.fills, report.all.count));
         assert!(report.redirects > 0);
     }
+}
+
+/// A server that has all slots by its map, and sends each request to `other` with this word. It
+/// takes `first_delay` for the first.
+fn redirecting(word: &'static str, other: &Server, first_delay: Duration) -> Server {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let map = slots(&[listener.local_addr().expect("an address").into()], 16_384);
+    let (other, delay) = (other.address.clone(), Mutex::new(first_delay));
+    let script = move |arguments: &[Vec<u8>]| {
+        if is(arguments, "CLUSTER") {
+            return Act::Say(map.clone());
+        }
+        std::thread::sleep(std::mem::take(&mut delay.lock().expect("a lock")));
+        Act::Say(format!("-{word} {} {other}\r\n", proto::slot::slot_of(&arguments[1])).into())
+    };
+    Server::on(listener, Arc::new(script))
+}
+
+#[test]
+fn a_closed_replay_counts_the_time_before_a_redirect() {
+    const DELAY: Duration = Duration::from_millis(300);
+    let new = Server::new(|arguments| Act::Say(Store::default().reply(arguments)));
+    let old = redirecting("MOVED", &new, DELAY);
+    let report =
+        measure(Options { connections: 1, ..replaying(&old, Mode::RespCluster, &lines(1)) });
+    assert_eq!(report.all.count, 1);
+    assert!(Duration::from_nanos(report.all.max_ns) >= DELAY, "{:?}", report.all);
+}
+
+#[test]
+fn a_closed_replay_follows_an_ask_to_a_connection_that_is_busy() {
+    let new = Server::new(|arguments| match is(arguments, "ASKING") {
+        true => Act::Say(b"+OK\r\n".to_vec()),
+        false => {
+            std::thread::sleep(Duration::from_millis(5));
+            Act::Say(Store::default().reply(arguments))
+        }
+    });
+    let old = redirecting("ASK", &new, Duration::ZERO);
+    let line = Line { time_s: 0.0, key: "hot".into(), size: 1, operation: "get", ttl_s: 0 };
+    let base = replaying(&old, Mode::RespCluster, &vec![line; 200]);
+    let report = measure(Options { connections: 4, ..base });
+    // Some may go round while the connection is being made.
+    assert!(report.all.count > 100, "{:?}", report.errors);
 }
 
 #[test]

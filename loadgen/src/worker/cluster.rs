@@ -74,10 +74,10 @@ impl<W: Wire> Worker<W> {
     pub(super) fn route(&mut self, mut flight: Flight, now_ns: u64) -> bool {
         let slot = self.sink.workload.slot(flight.key);
         flight.slot = slot;
+        // A pipeline goes to one replica, as a client sends it.
+        let in_a_row = if flight.is_ahead && !self.is_replaying() { self.pipeline } else { 1 };
         let Some(routes) = &mut self.routes else { return false };
         let is_read = matches!(flight.purpose, Purpose::Operation(kind) if kind.is_read());
-        // A pipeline goes to one replica, as a client sends it.
-        let in_a_row = if flight.is_ahead { self.pipeline } else { 1 };
         let server = match is_read {
             true => routes.reader(slot, in_a_row, &self.endpoints),
             false => routes.owner(slot),
@@ -122,7 +122,11 @@ impl<W: Wire> Worker<W> {
         }
         let index = self.connection_to(endpoint, flight);
         let connection = &self.connections[index];
-        (connection.waiting.is_empty() && connection.has_room(self.pipeline)).then_some(index)
+        let has_room = match self.options.pacing {
+            Pacing::Closed => connection.state == State::Open,
+            _ => connection.waiting.is_empty() && connection.has_room(self.pipeline),
+        };
+        has_room.then_some(index)
     }
 
     /// The connection for the next request to a server. In a closed loop one is filled before

@@ -7,11 +7,12 @@
 //! and an open one lets [`WAITING_MAX`] wait.
 //!
 //! In an open loop a request that waits keeps its intended start, and the wait is part of its
-//! latency. In a closed loop latency counts from the send.
+//! latency. In a closed loop latency counts from the first send; in a cluster also the time for
+//! which the server of a request stood still, as it does for drawn ones.
 
 use std::sync::Arc;
 
-use super::routes::PARKED_MAX;
+use super::routes::{PARKED_MAX, count_standstill};
 use super::{Operations, Worker};
 use crate::arrivals::{Schedule, Share as ScheduleShare};
 use crate::connection::{Flight, Purpose, State};
@@ -84,6 +85,7 @@ impl<W: Wire> Worker<W> {
             }
             let Some((mut flight, _)) = self.next_operation(start_ns) else { return };
             flight.own_ns = self.lateness_ns(start_ns, now_ns);
+            flight.is_ahead = !is_open;
             let sent = if self.routes.is_some() {
                 self.route(flight, now_ns)
             } else {
@@ -132,33 +134,41 @@ impl<W: Wire> Worker<W> {
         false
     }
 
-    fn send(&mut self, flight: Flight, index: usize, now_ns: u64) {
+    fn send(&mut self, mut flight: Flight, index: usize, now_ns: u64) {
         let Purpose::Operation(kind) = flight.purpose else { return };
+        if std::mem::take(&mut flight.is_ahead) {
+            flight.intended_ns = now_ns;
+        }
         self.connections[index].push(flight, kind, &self.sink.workload, now_ns);
         self.mark_dirty(index);
     }
 
     /// A connection may have room for what waits there.
     pub(super) fn admit(&mut self, index: usize, now_ns: u64) {
-        let is_closed = self.options.pacing == Pacing::Closed;
-        if is_closed && now_ns >= self.times.end_ns {
-            return self.forget(index);
+        if now_ns >= self.times.end_ns {
+            self.forget(index);
         }
         while self.connections[index].has_room(self.pipeline) {
-            let Some(mut flight) = self.connections[index].next_waiting(now_ns) else { return };
-            self.waiting -= 1;
-            if is_closed {
-                flight.intended_ns = now_ns;
+            let connection = &mut self.connections[index];
+            if self.routes.is_some() {
+                count_standstill(&mut connection.waiting, connection.waiting_since_ns, now_ns);
             }
+            let Some(flight) = connection.next_waiting(now_ns) else { return };
+            self.waiting -= 1;
             self.send(flight, index, now_ns);
         }
     }
 
-    /// Gives up what waits on a connection of a closed loop, where nothing is due that is not sent.
+    /// Drops what a closed loop has taken for a connection and never sent: that was not due.
     fn forget(&mut self, index: usize) {
-        let forgotten = self.connections[index].waiting.drain(..).count();
-        self.waiting -= forgotten;
-        self.sink.outstanding -= forgotten as u64;
+        if self.options.pacing != Pacing::Closed {
+            return;
+        }
+        let waiting = &mut self.connections[index].waiting;
+        let before = waiting.len();
+        waiting.retain(|flight| !flight.is_ahead);
+        self.waiting -= before - waiting.len();
+        self.sink.outstanding -= (before - waiting.len()) as u64;
     }
 
     /// Gives up what has waited too long for a connection that cannot be made.
@@ -168,12 +178,11 @@ impl<W: Wire> Worker<W> {
         }
         let limit_ns = now_ns.saturating_sub(self.options.timeout.as_nanos() as u64);
         for index in 0..self.connections.len() {
+            if now_ns >= self.times.end_ns {
+                self.forget(index);
+            }
             let connection = &mut self.connections[index];
             if connection.waiting.is_empty() || connection.state == State::Open {
-                continue;
-            }
-            if self.options.pacing == Pacing::Closed && now_ns >= self.times.end_ns {
-                self.forget(index);
                 continue;
             }
             let since_ns = connection.waiting_since_ns;
@@ -186,12 +195,8 @@ impl<W: Wire> Worker<W> {
 
     /// Gives up everything that still waits for room.
     pub(super) fn settle_waiting(&mut self) {
-        let is_closed = self.options.pacing == Pacing::Closed;
         for index in 0..self.connections.len() {
-            if is_closed {
-                self.forget(index);
-                continue;
-            }
+            self.forget(index);
             for flight in std::mem::take(&mut self.connections[index].waiting) {
                 self.sink.failed(flight, Failure::Unsent);
             }

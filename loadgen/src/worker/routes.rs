@@ -13,8 +13,9 @@ use std::net::SocketAddr;
 
 use client::{Address, ClusterMap, ReadFrom};
 
-use crate::connection::Flight;
+use crate::connection::{Flight, Purpose};
 use crate::shards::UNAVAILABLE_NS_MIN;
+use crate::workload::Kind;
 
 /// Requests that one thread parks; an open loop starts no more until there is room. They are
 /// small, and more than a second's worth at any rate one thread reaches hardly helps anybody.
@@ -60,7 +61,8 @@ impl Endpoint {
         })
     }
 
-    /// Parks a request: last, or if it `goes_first`, ahead of those that were only drawn.
+    /// Parks a request: last, or if it `goes_first`, ahead of those that were only drawn. The
+    /// write behind a read has had its wait with that.
     pub fn park(&mut self, flight: Flight, goes_first: bool, now_ns: u64) {
         if self.parked.is_empty() {
             self.parked_since_ns = now_ns;
@@ -68,6 +70,9 @@ impl Endpoint {
         match goes_first {
             true => {
                 self.parked.insert(self.parked.partition_point(|other| !other.is_ahead), flight)
+            }
+            false if flight.purpose == Purpose::Operation(Kind::WriteBack) => {
+                self.parked.push_front(flight)
             }
             false => self.parked.push_back(flight),
         }
