@@ -62,20 +62,18 @@ impl Endpoint {
     }
 
     /// Parks a request: last, or if it `goes_first`, ahead of those that were only drawn. The
-    /// write behind a read has had its wait with that.
+    /// write behind a read has had its wait with that, and goes behind others of its kind only.
     pub fn park(&mut self, flight: Flight, goes_first: bool, now_ns: u64) {
         if self.parked.is_empty() {
             self.parked_since_ns = now_ns;
         }
-        match goes_first {
-            true => {
-                self.parked.insert(self.parked.partition_point(|other| !other.is_ahead), flight)
-            }
-            false if flight.purpose == Purpose::Operation(Kind::WriteBack) => {
-                self.parked.push_front(flight)
-            }
-            false => self.parked.push_back(flight),
-        }
+        let is_write_back = |it: &Flight| it.purpose == Purpose::Operation(Kind::WriteBack);
+        let place = match goes_first {
+            true => self.parked.partition_point(|other| !other.is_ahead),
+            false if is_write_back(&flight) => self.parked.partition_point(is_write_back),
+            false => return self.parked.push_back(flight),
+        };
+        self.parked.insert(place, flight);
     }
 
     /// Takes the oldest parked request.
@@ -305,6 +303,18 @@ mod tests {
         let taken = [1, 2, 3, 3 + UNAVAILABLE_NS_MIN]
             .map(|now_ns| endpoint.unpark(now_ns).map(|flight| (flight.key, flight.is_ahead)));
         assert_eq!(taken, [(1, false), (2, false), (3, true), (4, false)].map(Some));
+    }
+
+    #[test]
+    fn writes_behind_reads_go_first_and_keep_their_order() {
+        let mut endpoint =
+            Endpoint::new("127.0.0.1:1".parse().expect("an address")).expect("known");
+        for (key, kind) in
+            [(3, Kind::Read), (1, Kind::WriteBack), (4, Kind::Write), (2, Kind::WriteBack)]
+        {
+            endpoint.park(Flight::new(0, key, Purpose::Operation(kind)), false, 0);
+        }
+        assert!(endpoint.parked.iter().map(|flight| flight.key).eq(1..=4));
     }
 
     #[test]

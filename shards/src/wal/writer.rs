@@ -1,9 +1,10 @@
 //! Gathers records into frames, and frames into segments.
 //!
 //! Records that nobody waits for (a commit index that rose, chunks of a checkpoint) wait for the
-//! next frame that somebody does wait for, or for the next tick. What has been gathered and not
-//! written is bounded by what the engine has under way: entries, by the replicas' own limits.
-//! Checkpoints get into the frame that is about to be written, and wait for nothing.
+//! next frame that somebody does wait for, or for a tick that finds the log quiet (ADR 87). What
+//! has been gathered and not written is bounded by what the engine has under way: entries, by the
+//! replicas' own limits. Checkpoints get into the frame that is about to be written, and wait for
+//! nothing.
 //!
 //! The hot path, per turn of a core: [`Writer::entries`], [`Writer::next_write`] and
 //! [`Writer::release`]. What must not be added there: anything that visits every shard, a second
