@@ -153,25 +153,51 @@ fn a_map_that_is_out_of_date_costs_a_replay_redirects_and_no_request() {
     }
 }
 
-/// A server that has all slots by its map, and sends each request to `other` with this word. It
-/// takes `first_delay` for the first.
-fn redirecting(word: &'static str, other: &Server, first_delay: Duration) -> Server {
+/// How long a scripted server stands still. Latencies may be longer than this, and never shorter.
+const DELAY: Duration = Duration::from_millis(300);
+
+/// A server that has all slots by its map, and takes `first_delay` for its first `reply`.
+fn leading(
+    first_delay: Duration,
+    reply: impl Fn(&[Vec<u8>]) -> Vec<u8> + Send + Sync + 'static,
+) -> Server {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let map = slots(&[listener.local_addr().expect("an address").into()], 16_384);
-    let (other, delay) = (other.address.clone(), Mutex::new(first_delay));
+    let delay = Mutex::new(first_delay);
     let script = move |arguments: &[Vec<u8>]| {
         if is(arguments, "CLUSTER") {
             return Act::Say(map.clone());
         }
         std::thread::sleep(std::mem::take(&mut delay.lock().expect("a lock")));
-        Act::Say(format!("-{word} {} {other}\r\n", proto::slot::slot_of(&arguments[1])).into())
+        Act::Say(reply(arguments))
     };
     Server::on(listener, Arc::new(script))
 }
 
+/// One that sends each request to `other` with this word.
+fn redirecting(word: &'static str, other: &Server, first_delay: Duration) -> Server {
+    let other = other.address.clone();
+    leading(first_delay, move |arguments| {
+        format!("-{word} {} {other}\r\n", proto::slot::slot_of(&arguments[1])).into()
+    })
+}
+
+/// So many reads of one key.
+fn hot_lines(count: usize) -> Vec<Line> {
+    vec![Line { time_s: 0.0, key: "hot".into(), size: 1, operation: "get", ttl_s: 0 }; count]
+}
+
+#[test]
+fn a_closed_replay_counts_the_wait_behind_a_leader_that_stands_still() {
+    let server = leading(DELAY, |_| b"$-1\r\n".to_vec());
+    let base = replaying(&server, Mode::RespCluster, &hot_lines(2));
+    let report = measure(Options { connections: 2, ..base });
+    assert_eq!(report.all.count, 2);
+    assert!(Duration::from_nanos(report.all.p50_ns) >= DELAY, "{:?}", report.all);
+}
+
 #[test]
 fn a_closed_replay_counts_the_time_before_a_redirect() {
-    const DELAY: Duration = Duration::from_millis(300);
     let new = Server::new(|arguments| Act::Say(Store::default().reply(arguments)));
     let old = redirecting("MOVED", &new, DELAY);
     let report =
@@ -182,6 +208,7 @@ fn a_closed_replay_counts_the_time_before_a_redirect() {
 
 #[test]
 fn a_closed_replay_follows_an_ask_to_a_connection_that_is_busy() {
+    // It is slower than the owner, so that its connection is busy when the next ASK comes.
     let new = Server::new(|arguments| match is(arguments, "ASKING") {
         true => Act::Say(b"+OK\r\n".to_vec()),
         false => {
@@ -190,8 +217,7 @@ fn a_closed_replay_follows_an_ask_to_a_connection_that_is_busy() {
         }
     });
     let old = redirecting("ASK", &new, Duration::ZERO);
-    let line = Line { time_s: 0.0, key: "hot".into(), size: 1, operation: "get", ttl_s: 0 };
-    let base = replaying(&old, Mode::RespCluster, &vec![line; 200]);
+    let base = replaying(&old, Mode::RespCluster, &hot_lines(200));
     let report = measure(Options { connections: 4, ..base });
     // Some may go round while the connection is being made.
     assert!(report.all.count > 100, "{:?}", report.errors);
