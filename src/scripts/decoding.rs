@@ -13,7 +13,7 @@ use super::budget::Budget;
 use super::memory;
 
 /// How deep tables may stand in each other, as in JSON.
-const DEPTH_MAX: usize = 128;
+pub const DEPTH_MAX: usize = 128;
 /// What a byte of MessagePack takes in Lua at most: one can make a table within a table.
 const BYTES_PER_PACKED_BYTE: usize = 128;
 

@@ -19,6 +19,7 @@ mod formats;
 pub mod header;
 pub mod library;
 mod memory;
+mod random;
 mod records;
 pub mod time_limits;
 mod values;
@@ -184,6 +185,7 @@ impl Machine {
         let pause = GcIncParams::default().pause(COLLECTION_PAUSE_PERCENT);
         lua.gc_set_mode(GcMode::Incremental(pause));
         lua.set_named_registry_value("ballast", lua.create_string(vec![0; BALLAST_BYTES])?)?;
+        random::install(&lua, &lua.globals().get("math")?)?;
         let budget = Budget::default();
         let host = lua.create_table()?;
         host.set("bit", bits::library(&lua, &budget)?)?;
@@ -250,7 +252,8 @@ impl Machine {
 fn text_of(error: &Value) -> String {
     match error {
         Value::Table(table) => match table.raw_get::<Value>("err") {
-            Ok(Value::String(text)) => with_code(&text.to_string_lossy()),
+            // Its first word is the script's own code, whatever that looks like.
+            Ok(Value::String(text)) => first_line(&text.to_string_lossy()).to_owned(),
             _ => "ERR the script raised an error without a text".to_owned(),
         },
         Value::Error(error) => describe(error),
@@ -267,9 +270,13 @@ fn describe(error: &mlua::Error) -> String {
     }
 }
 
+fn first_line(text: &str) -> &str {
+    text.lines().next().unwrap_or_default()
+}
+
 /// The first line of a text, with a code in front.
 fn with_code(text: &str) -> String {
-    let line = text.lines().next().unwrap_or_default();
+    let line = first_line(text);
     let code = line.split(' ').next().unwrap_or_default();
     let has_code = !code.is_empty() && code.bytes().all(|byte| byte.is_ascii_uppercase());
     if has_code { line.to_owned() } else { format!("ERR {line}") }

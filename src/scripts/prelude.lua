@@ -176,8 +176,9 @@ function redis.call(...)
   return outcome
 end
 function redis.error_reply(text)
-  if not string.find(text, "^%-?%u+ ") then text = "ERR " .. text end
-  return { err = (string.gsub(text, "^%-", "")) }
+  if string.sub(text, 1, 1) == "-" then text = string.sub(text, 2) end
+  -- The first of several words is the code, which clients tell their errors by.
+  return { err = string.find(text, " ", 1, true) and text or "ERR " .. text }
 end
 function redis.status_reply(text) return { ok = text } end
 function redis.replicate_commands() return true end

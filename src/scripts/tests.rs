@@ -73,7 +73,6 @@ fn values_change_between_lua_and_resp_as_in_redis() {
         ("return {1, 'two', {3}, nil, 5}", "*3 :1 $3 two *1 :3 "),
         ("return redis.status_reply('FINE')", "+FINE "),
         ("return {err = 'MINE it is'}", "-MINE it is "),
-        ("return redis.error_reply('it is')", "-ERR it is "),
         ("return {KEYS[1], KEYS[2], ARGV[1], #KEYS, #ARGV}", "*5 $2 k1 $2 k2 $2 a1 :2 :1 "),
         ("return redis.call('x', ':5\\r\\n') + 1", ":6 "),
         ("return redis.call('x', '$-1\\r\\n') == false", ":1 "),
@@ -100,6 +99,44 @@ fn values_change_between_lua_and_resp_as_in_redis() {
     }
 }
 
+/// The replies are those that redis-server 7.0 gives.
+#[test]
+fn what_clients_compare_is_the_same_to_the_byte_as_in_redis() {
+    let mut scripts = unhurried();
+    for (text, reply) in [
+        ("return redis.error_reply('NOT_FOUND it is')", "-NOT_FOUND it is "),
+        ("return redis.error_reply('-my error')", "-my error "),
+        ("return redis.error_reply('-LOCKED')", "-ERR LOCKED "),
+        ("return cjson.decode('223221110.21323866') == 223221110.21323866", ":1 "),
+        (r"return cjson.encode('a/b\127')", r#"$12 "a\/b\u007f" "#),
+        ("return #cjson.encode(cjson.decode(('['):rep(127) .. 1 .. (']'):rep(127)))", ":255 "),
+        (r"return {big_number = '12\n3'}", "$4 12 3 "),
+        ("return {verbatim_string = {format = 'txt', string = 'a'}}", "$1 a "),
+        ("math.randomseed('5') return {math.random(1000), math.random(1000)}", "*2 :525 :273 "),
+        (
+            "math.randomseed(5) return {math.random(-9.5, 990), math.random() * 1e3}",
+            "*2 :515 :272 ",
+        ),
+    ] {
+        assert_eq!(run(&mut scripts, text).as_deref(), Ok(reply), "{text}");
+    }
+    let raised = run(&mut scripts, "error({err = 'NOT_FOUND it is'})").expect_err("an error");
+    assert!(raised.starts_with("NOT_FOUND it is"), "{raised}");
+}
+
+#[test]
+fn each_core_draws_random_numbers_of_its_own() {
+    const DRAW: &str = "return {math.random(1e9), math.random(1e9)}";
+    let mut cores = [unhurried(), unhurried()];
+    let [one, other] = cores.each_mut().map(|scripts| run(scripts, DRAW));
+    assert_ne!(one, other);
+    for scripts in &mut cores {
+        run(scripts, "math.randomseed(5)").expect("a reply");
+    }
+    let [one, other] = cores.each_mut().map(|scripts| run(scripts, DRAW).expect("a reply"));
+    assert_eq!(one, other);
+}
+
 #[test]
 fn a_script_may_return_any_number_of_strings() {
     let mut scripts = unhurried();
@@ -118,6 +155,7 @@ fn a_script_that_fails_says_why_in_one_line_with_a_code() {
         ("return redis.call('x', '-BAD it is\\r\\n')", "BAD it is script: "),
         ("error('oh')", "ERR user_script:1: oh script: "),
         ("error({err = 'MINE it is'})", "MINE it is script: "),
+        ("return math.random(0)", "ERR bad argument to 'random' (interval is empty)"),
         ("return nothing.x", "nonexistent global variable 'nothing'"),
         ("x = 1", "Script attempted to create global variable 'x'"),
         ("string.format = nil", "Attempt to modify a readonly table"),

@@ -11,9 +11,9 @@ use proto::resp::{Version, encode};
 use rmp::encode as pack;
 
 use super::budget::Budget;
-use super::memory;
+use super::{decoding, memory};
 
-/// How deep tables may stand in each other.
+/// How deep tables may stand in each other in a reply.
 const DEPTH_MAX: usize = 32;
 /// Tables that stand deeper become nil in MessagePack, as in Redis.
 const PACKED_DEPTH_MAX: usize = 16;
@@ -36,6 +36,8 @@ pub struct Fields {
     map: LuaString,
     set: LuaString,
     double: LuaString,
+    big_number: LuaString,
+    verbatim: LuaString,
     nothing: LuaString,
 }
 
@@ -48,6 +50,8 @@ impl Fields {
             map: lua.create_string("map")?,
             set: lua.create_string("set")?,
             double: lua.create_string("double")?,
+            big_number: lua.create_string("big_number")?,
+            verbatim: lua.create_string("verbatim_string")?,
             nothing: lua.create_string("nothing")?,
         })
     }
@@ -78,22 +82,23 @@ impl<'a> Writer<'a> {
         self.out
     }
 
-    fn begin(&mut self, depth: usize) -> mlua::Result<()> {
+    fn begin(&mut self, depth: usize, depth_max: usize) -> mlua::Result<()> {
         self.elements += 1;
         let is_late = self.elements.is_multiple_of(ELEMENTS_PER_LOOK) && self.budget.is_over();
         let is_endless = is_late || self.out.len() + self.elements * ELEMENT_BYTES > BYTES_MAX;
-        if depth > DEPTH_MAX || is_endless { Err(too_long()) } else { Ok(()) }
+        if depth > depth_max || is_endless { Err(too_long()) } else { Ok(()) }
     }
 
     /// Writes what a script returned as Redis converts it: numbers lose their fraction, a table is
-    /// an array up to its first nil, or what its `err`, `ok`, `map`, `set` or `double` says. Ours
-    /// alone say `nothing` for an array that is not there.
+    /// an array up to its first nil, or what its `err`, `ok`, `map`, `set`, `double`,
+    /// `big_number` or `verbatim_string` says. Ours alone say `nothing` for an array that is not
+    /// there.
     pub fn reply(&mut self, value: &Value, fields: &Fields) -> mlua::Result<()> {
         self.reply_at(value, fields, 0)
     }
 
     fn reply_at(&mut self, value: &Value, fields: &Fields, depth: usize) -> mlua::Result<()> {
-        self.begin(depth)?;
+        self.begin(depth, DEPTH_MAX)?;
         match value {
             Value::Integer(number) => encode::integer(&mut self.out, *number),
             Value::Number(number) => encode::integer(&mut self.out, *number as i64),
@@ -121,6 +126,12 @@ impl<'a> Writer<'a> {
                     }
                 } else if let Some(number) = number_of(&table.raw_get(&fields.double)?) {
                     encode::double(&mut self.out, self.version, number);
+                } else if let Value::String(digits) = table.raw_get(&fields.big_number)? {
+                    encode::big_number(&mut self.out, self.version, &digits.as_bytes());
+                } else if let Value::Table(verbatim) = table.raw_get(&fields.verbatim)?
+                    && let Value::String(text) = verbatim.raw_get("string")?
+                {
+                    encode::verbatim(&mut self.out, self.version, &text.as_bytes());
                 } else if table.raw_get::<Value>(&fields.nothing)? == Value::Boolean(true) {
                     encode::nil_array(&mut self.out, self.version);
                 } else {
@@ -169,7 +180,7 @@ impl<'a> Writer<'a> {
     }
 
     fn json_at(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
-        self.begin(depth)?;
+        self.begin(depth, decoding::DEPTH_MAX)?;
         match value {
             Value::Integer(number) => encode::decimal(&mut self.out, *number),
             Value::Number(number) if number.is_finite() => write!(self.out, "{number}")?,
@@ -217,13 +228,13 @@ impl<'a> Writer<'a> {
             if self.out.len() + text.len() > BYTES_MAX {
                 return Err(too_long());
             }
-            let is_escaped = |byte: &u8| matches!(byte, ..b' ' | b'"' | b'\\');
+            let is_escaped = |byte: &u8| matches!(byte, ..b' ' | b'"' | b'\\' | b'/' | 0x7f);
             let Some(place) = text.iter().position(is_escaped) else { break };
             self.out.extend_from_slice(&text[..place]);
             let byte = text[place];
             text = &text[place + 1..];
             match byte {
-                b'"' | b'\\' => self.out.extend_from_slice(&[b'\\', byte]),
+                b'"' | b'\\' | b'/' => self.out.extend_from_slice(&[b'\\', byte]),
                 b'\n' => self.out.extend_from_slice(b"\\n"),
                 b'\r' => self.out.extend_from_slice(b"\\r"),
                 b'\t' => self.out.extend_from_slice(b"\\t"),
@@ -247,7 +258,7 @@ impl<'a> Writer<'a> {
     }
 
     fn message_pack_at(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
-        self.begin(depth)?;
+        self.begin(depth, DEPTH_MAX)?;
         let out = &mut self.out;
         match *value {
             Value::Integer(number) => pack_number(out, number as f64)?,

@@ -145,6 +145,16 @@ fn rare_double(number: f64) -> String {
     }
 }
 
+/// An integer of any length; RESP2 clients get a bulk string. Ends of lines in it become blanks.
+pub fn big_number(out: &mut Vec<u8>, version: Version, digits: &[u8]) {
+    match version {
+        Version::Resp2 => bulk_start(out, digits.len()),
+        Version::Resp3 => out.push(b'('),
+    }
+    out.extend(digits.iter().map(|&byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte }));
+    out.extend_from_slice(b"\r\n");
+}
+
 /// Text for people, as `INFO` answers with it; RESP2 clients get a bulk string.
 pub fn verbatim(out: &mut Vec<u8>, version: Version, text: &[u8]) {
     match version {
