@@ -619,7 +619,9 @@ fn log_filter(text: &str) -> Result<String, String> {
             .into());
     }
     match tracing_subscriber::EnvFilter::builder().parse(text) {
-        Ok(_) => Ok(text.to_owned()),
+        Ok(_) if text.split(',').any(is_level) => Ok(text.to_owned()),
+        // Modules that are not named would not even log their errors.
+        Ok(_) => Ok(format!("info,{text}")),
         Err(error) => Err(format!("it is not a filter: {error}")),
     }
 }

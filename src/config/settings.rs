@@ -293,7 +293,7 @@ pub const SETTINGS: &[Setting] = &[
         "FILTER",
         "info",
         "What to log: off, error, warn, info, debug, trace, or a filter per module as in \
-         info,coracle::control=debug",
+         info,coracle::control=debug. Modules that a filter says nothing of log at info",
     ),
     setting(
         "log_format",

@@ -202,6 +202,13 @@ fn a_misspelt_level_does_not_silence_the_log() {
 }
 
 #[test]
+fn a_level_for_one_module_does_not_silence_the_others() {
+    let filter = |flag| flags(&[flag]).expect("a valid configuration").log;
+    assert_eq!(filter("--log=coracle::control=debug"), "info,coracle::control=debug");
+    assert_eq!(filter("--log=coracle::control=debug,off"), "coracle::control=debug,off");
+}
+
+#[test]
 fn what_this_version_lacks_is_refused_with_what_it_has() {
     refused(&["--durability=disk"], &["`durability`", "fsync, memory"]);
     refused(&["--segment-bytes=65535"], &["`segment_bytes`", "64KiB"]);
