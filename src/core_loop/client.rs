@@ -731,7 +731,8 @@ impl Client {
             Ok(Received { transfer: Transfer::Bytes(count), filled }) => {
                 let ended = lent.context.counters.commands - commands;
                 self.note_progress(count, ended > 0, lent);
-                let taken_bytes = self.stream.taken_bytes(count);
+                let taken_bytes =
+                    if self.held.is_some() { count } else { self.stream.taken_bytes(count) };
                 self.backlog.shrink(taken_bytes);
                 self.shedding.note_received(taken_bytes, lent.context.now.monotonic);
                 self.was_socket_full = count >= FILLING_BYTES_MIN
@@ -777,7 +778,7 @@ impl Client {
     /// Whether requests wait until the client takes replies, for which the socket has no room. It
     /// may be busy with sending the rest of those requests.
     fn may_be_deadlocked(&self) -> bool {
-        self.is_sending && self.session.waits_for_client()
+        self.is_sending && self.is_client_slow()
     }
 
     /// Takes input off the socket without looking at it.
@@ -792,7 +793,10 @@ impl Client {
             self.held.get_or_insert_with(held).add(bytes);
             bytes.len()
         };
-        match Input::default().receive(&*self.stream, lent.scratch, hold) {
+        let received = Input::default().receive(&*self.stream, lent.scratch, hold);
+        // They are counted off when they leave what is held, not with the socket's next bytes.
+        self.stream.taken_bytes(0);
+        match received {
             Ok(Received { transfer: Transfer::Bytes(_), filled: true }) => Next::Again,
             // It is found again behind what is held.
             Ok(Received { transfer: Transfer::End, .. }) => Next::Resumed,
@@ -927,8 +931,7 @@ pub async fn serve_client(shared: Rc<Shared>, id: ConnectionId, stream: Rc<Strea
 /// Writes on whenever there is room, until nothing is left.
 pub async fn write_on(shared: Rc<Shared>, id: ConnectionId, stream: Rc<Stream>) {
     loop {
-        let ready = with_deadline(SEND_DEADLINE, stream.writable()).await;
-        let has_room = matches!(ready, Some(Ok(())));
+        let has_room = stream.writable_unless_stalled(SEND_DEADLINE).await;
         if shared.flush_client_rest(id, has_room) == Flushed::Done {
             return;
         }

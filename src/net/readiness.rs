@@ -519,6 +519,31 @@ mod tests {
     }
 
     #[test]
+    fn who_takes_little_at_a_time_is_waited_for_and_who_takes_nothing_is_not() {
+        const PATIENCE: Duration = Duration::from_millis(200);
+        on_an_executor(|| async {
+            let set = ReadySet::attended();
+            let (near, mut far) = pair(&set);
+            // The socket grows for a while.
+            loop {
+                while near.send(&[0; 64 << 10]).expect("sent") != Transfer::WouldBlock {}
+                if !near.writable_unless_stalled(PATIENCE).await {
+                    break;
+                }
+            }
+            // The reader has the same timers, so no stall of the machine makes him seem slower.
+            let mut has_room = std::pin::pin!(near.writable_unless_stalled(PATIENCE));
+            let has_room = loop {
+                far.read_exact(&mut vec![0; 128 << 10]).expect("a socket that is full has more");
+                if let Some(has_room) = with_deadline(PATIENCE / 4, has_room.as_mut()).await {
+                    break has_room;
+                }
+            };
+            assert!(has_room);
+        });
+    }
+
+    #[test]
     fn an_end_of_what_comes_does_not_pass_for_room_to_send() {
         on_an_executor(|| async {
             let set = ReadySet::attended();

@@ -301,6 +301,22 @@ impl Stream {
         self.registration.room(&self.socket).await
     }
 
+    /// The same, for as long as the other end takes something within each `patience`. Returns
+    /// whether there is room. Linux tells of that only when a third of the socket is free, which
+    /// may be more than a megabyte.
+    pub async fn writable_unless_stalled(&self, patience: Duration) -> bool {
+        const LOOKS: u32 = 8;
+        let (mut left, mut looks_in_vain) = (self.unacknowledged_bytes(), 0);
+        while looks_in_vain < LOOKS {
+            if let Some(ready) = with_deadline(patience / LOOKS, self.writable()).await {
+                return ready.is_ok();
+            }
+            let before = std::mem::replace(&mut left, self.unacknowledged_bytes());
+            looks_in_vain = if left < before { 0 } else { looks_in_vain + 1 };
+        }
+        false
+    }
+
     /// Ends sending, or both directions. Whoever waits for readability is woken by the end of both,
     /// and input that comes after it resets the connection. A socket that is already broken has
     /// nothing left to end, so failure is of no interest.

@@ -358,6 +358,38 @@ fn who_encrypts_is_refused_until_he_has_caught_up() {
 }
 
 #[test]
+fn requests_are_taken_off_a_socket_only_once_it_has_no_room_for_replies() {
+    on_an_executor(|| async {
+        let shared = Plan::single().assemble().shared;
+        let (id, mut far) = open_encrypted(&shared);
+        let stream = shared.state.borrow().clients.get(id).expect("it is open").stream();
+        stream.widen(1 << 20);
+        let read_and_turn = || {
+            while shared.read_client(id) == Next::Again {}
+            shared.state.borrow_mut().turn(&mut FollowUps::default());
+        };
+        let key = "k".repeat(100);
+        far.write_all(&set(&key, &"v".repeat(8_000))).expect("written");
+        wait_until("it is answered", || {
+            read_and_turn();
+            shared.state.borrow().counters.client_bytes_out > 0
+        });
+        far.write_all(&get(&key).repeat(5_000)).expect("written");
+        let held_bytes = || shared.state.borrow().held_bytes.get();
+        wait_until("the rest is held", || {
+            read_and_turn();
+            let (has_room, is_held) = (stream.has_room(), held_bytes() > 0);
+            assert!(!has_room || !is_held, "the core only sends to others first");
+            if !is_held {
+                shared.state.borrow_mut().flush_client_rest(id, true);
+            }
+            is_held
+        });
+        assert_eq!(stream.taken_bytes(0), 0, "what is held would be counted off twice");
+    });
+}
+
+#[test]
 fn what_waited_on_an_encrypted_socket_is_counted_off_as_it_lay_there() {
     on_an_executor(|| async {
         let shared = Plan::single().assemble().shared;
