@@ -247,6 +247,14 @@ impl FrameBuilder {
         (std::mem::replace(&mut self.bytes, spare), std::mem::take(&mut self.tail))
     }
 
+    /// Takes a frame that is full. Where short messages have filled it, the next one has room for
+    /// as many: it would be copied again and again as it grows.
+    pub fn take_full(&mut self) -> (Vec<u8>, Bytes) {
+        const ROOM_BYTES: usize = FRAME_BYTES_MAX + FRAME_BYTES_MAX / 4;
+        let is_of_short_ones = (FRAME_BYTES_MAX..=ROOM_BYTES).contains(&self.bytes.len());
+        self.take(Vec::with_capacity(if is_of_short_ones { ROOM_BYTES } else { 0 }))
+    }
+
     fn message(&mut self, kind: u8, payload: impl FnOnce(&mut Vec<u8>)) -> usize {
         assert!(self.tail.is_empty(), "a message behind the end of a frame");
         self.open_replies = None;

@@ -129,7 +129,7 @@ impl Outbox {
         };
         let builder = &mut self.frames[place].1;
         if builder.is_full() {
-            let (bytes, tail) = builder.take(Vec::new());
+            let (bytes, tail) = builder.take_full();
             self.closed.push(OutFrame { to, lane, bytes, tail });
         }
         Some(builder)
