@@ -5,7 +5,7 @@
 //! says in one line why not. All ports are bound here; the exclusive ones come first, because the
 //! any-core port is shared between the cores and would not notice a second server. The logs are
 //! read before that: whoever connects meanwhile is refused at once and goes elsewhere, rather than
-//! waiting for a node that is not there yet.
+//! waiting for a node that is not there yet. Only HTTP answers by then, for the sake of probes.
 //!
 //! The node ends when the control thread tells the cores to, or when a core ends by itself: a
 //! node without one of its cores would be silent for the shards that live there, while its peers
@@ -121,6 +121,7 @@ pub fn run_with(
         }
         _ => None,
     };
+    let probed = control.answer_probes(&config);
     let logs = match &data {
         Some(data) => recover(data, &config)?.cores.into_iter().map(Some).collect(),
         None => {
@@ -129,7 +130,7 @@ pub fn run_with(
         }
     };
     let ports = bind(&config)?;
-    let listener = control::listen(&config)?;
+    let listener = probed.map_or_else(|| control::listen(&config), Ok)?;
     let (senders, receivers): (Vec<_>, Vec<_>) =
         (0..cores).map(|_| flume::bounded(CONTROL_QUEUE_MAX)).unzip();
     let starts = core_starts(&config, logs, ports, receivers, allowed.connections)?;

@@ -18,7 +18,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::proof::{CHALLENGE_FIELD, PROOF_FIELD, Statement};
+use super::proof::{
+    CHALLENGE_FIELD, NONCE_FIELD, PROOF_FIELD, Provable as _, Statement, Testimony,
+};
 use crate::config::NodeConfig;
 use crate::passwords::Passwords;
 
@@ -43,6 +45,12 @@ pub enum FetchError {
         address: SocketAddr,
         /// What went wrong.
         reason: String,
+    },
+    /// Who has answered a node has not shown that he is one.
+    #[error("{address} has answered without proof of the password")]
+    Unproven {
+        /// From where.
+        address: SocketAddr,
     },
     /// It took too long.
     #[error("no answer from {address} within {} ms", deadline.as_millis())]
@@ -196,6 +204,11 @@ impl Caller {
         if let Some((field, value)) = shown {
             request = request.header(field, value);
         }
+        let nonce = (self.is_node && self.passwords.are_required()).then(crate::startup::random);
+        let nonce = nonce.transpose().map_err(|error| broken(&error))?;
+        if let Some(nonce) = nonce {
+            request = request.header(NONCE_FIELD, nonce);
+        }
         let request = request.body(Full::new(body)).map_err(|error| broken(&error))?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
             .await
@@ -205,8 +218,15 @@ impl Caller {
             let status = response.status();
             let named = response.headers().get(CHALLENGE_FIELD);
             let challenge = named.and_then(|named| named.to_str().ok()?.parse().ok());
+            let proof = response.headers().get(PROOF_FIELD).cloned();
             let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
             let body = body.map_err(|error| broken(&error))?.to_bytes();
+            if let Some(nonce) = nonce.filter(|_| status.is_success()) {
+                let said = Testimony { nonce, from: address, body: &body };
+                if !proof.is_some_and(|proof| said.is_proven(&self.passwords, proof.as_bytes())) {
+                    return Err(FetchError::Unproven { address });
+                }
+            }
             Ok(Answer { status, body, challenge })
         };
         drive(connection, exchange).await

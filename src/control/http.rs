@@ -30,12 +30,14 @@ use super::collector::Collector;
 use super::fetch::Wire;
 use super::limits::{limits, set_limits};
 use super::messages::CoreReport;
-use super::proof::{CHALLENGE_FIELD, PROOF_FIELD, Statement};
+use super::proof::{
+    CHALLENGE_FIELD, NONCE_FIELD, PROOF_FIELD, Provable as _, Statement, Testimony,
+};
 use super::recover::recover;
 use super::transfer::{Hop, transfer};
 use super::view::{
-    CoresView, ErrorView, LimitsView, LimitsWish, RecoverWish, ReplicasView, ShardsView,
-    TransferDone, TransferWish,
+    CoresView, ErrorView, LimitsView, LimitsWish, ReadinessView, RecoverWish, ReplicasView,
+    ShardsView, TransferDone, TransferWish,
 };
 use super::{cluster, metrics, readiness};
 use crate::certificates::Certificates;
@@ -97,6 +99,19 @@ pub fn router(face: Arc<Face>) -> Router {
         .layer(axum::middleware::from_fn_with_state(face.clone(), let_in))
         .layer(axum::middleware::from_fn(within_deadline))
         .with_state(face)
+}
+
+/// The routes of a node that reads its logs: it lives, and has nothing else to say. No connection
+/// is kept, since it would go on hearing that.
+pub fn router_of_the_start() -> Router {
+    const REASON: &str = "the node is starting";
+    let unready = ReadinessView { ready: false, reasons: vec![REASON.to_owned()] };
+    let close = async |response: Response| ([(header::CONNECTION, "close")], response);
+    Router::new()
+        .route("/healthz", get("ok\n"))
+        .route("/readyz", get((StatusCode::SERVICE_UNAVAILABLE, Json(unready))))
+        .fallback(|| async { failure(StatusCode::SERVICE_UNAVAILABLE, REASON) })
+        .layer(axum::middleware::map_response(close))
 }
 
 /// What a connection has asked for.
@@ -203,7 +218,13 @@ async fn let_in(State(face): State<Arc<Face>>, request: Request, next: Next) -> 
     let is_known = !passwords.are_required() || password.is_some_and(|text| passwords.admit(text));
     if let Some(request) = if is_known { Some(request) } else { proven(&face, request).await } {
         asked.is_admitted.store(true, Ordering::Relaxed);
-        return next.run(request).await;
+        let named = request.headers().get(NONCE_FIELD).filter(|_| passwords.are_set());
+        let nonce = named.and_then(|named| named.to_str().ok()?.parse().ok());
+        let response = next.run(request).await;
+        return match nonce.filter(|_| response.status().is_success()) {
+            Some(nonce) => with_proof(&face, nonce, response).await.into_response(),
+            None => response,
+        };
     }
     let reason = "the password is needed: `Authorization: Bearer PASSWORD`";
     let scheme = [(header::WWW_AUTHENTICATE, "Bearer")];
@@ -225,6 +246,17 @@ async fn proven(face: &Face, request: Request) -> Option<Request> {
     };
     let is_proven = said.is_proven(&config.passwords, proof.as_bytes());
     is_proven.then(|| Request::from_parts(head, body.into()))
+}
+
+/// The answer as a node believes it that has asked with `nonce`.
+async fn with_proof(face: &Face, nonce: u64, response: Response) -> Result<Response, StatusCode> {
+    let ((head, body), config) = (response.into_parts(), face.collector.config());
+    // It is this node's own, and in memory already.
+    let body = axum::body::to_bytes(body, usize::MAX).await.ok();
+    let (from, body) =
+        config.http_address(config.node).zip(body).ok_or(StatusCode::INTERNAL_SERVER_ERROR)?;
+    let proof = Testimony { nonce, from, body: &body }.prove(&config.passwords);
+    Ok((head, [(PROOF_FIELD, proof)], body).into_response())
 }
 
 async fn within_deadline(request: Request, next: Next) -> Response {

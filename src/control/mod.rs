@@ -6,7 +6,8 @@
 //! stalls, it says so.
 //!
 //! The thread starts before anything else of the node, so that a signal finds it: while the node is
-//! not serving yet, the first one ends the process, since there is nothing to hand over.
+//! not serving yet, the first one ends the process, since there is nothing to hand over. Probes
+//! are answered while the logs are read, or a node with large ones would be restarted for ever.
 //!
 //! Stopping: the first SIGTERM or SIGINT drains (readiness goes, the cores hand their leaderships
 //! over within [`DRAIN_DEADLINE`]), then tells the cores to stop. A second signal ends the process
@@ -104,7 +105,14 @@ pub fn listen(config: &NodeConfig) -> Result<TcpListener, ControlError> {
 pub struct ControlHandle {
     thread: Option<JoinHandle<()>>,
     order: flume::Sender<Order>,
-    begin: flume::Sender<(Arc<http::Face>, TcpListener)>,
+    stage: flume::Sender<Stage>,
+}
+
+/// How far a node has come, and where HTTP is to say so.
+#[derive(Debug)]
+enum Stage {
+    Starting(Arc<NodeConfig>, TcpListener),
+    Serving(Arc<http::Face>, TcpListener),
 }
 
 /// What the control thread is told by its own process.
@@ -117,6 +125,15 @@ enum Order {
 }
 
 impl ControlHandle {
+    /// Answers probes until [`ControlHandle::serve`], which is to be given what this returns. A
+    /// port that cannot be had is left to [`listen`], once the others have been waited for.
+    pub fn answer_probes(&self, config: &NodeConfig) -> Option<TcpListener> {
+        let listener = listen(config).ok()?;
+        listener.set_nonblocking(true).ok()?;
+        let starting = Stage::Starting(Arc::new(config.clone()), listener.try_clone().ok()?);
+        self.stage.try_send(starting).ok().map(|()| listener)
+    }
+
     /// Serves HTTP from now on, and on a signal stops the node in order: each core receives
     /// [`ControlRequest::Drain`] and then [`ControlRequest::Stop`]; whoever started the cores waits
     /// for their end and then calls [`ControlHandle::join`]. To be called once.
@@ -135,7 +152,7 @@ impl ControlHandle {
             probed: Arc::default(),
         });
         let ended = |_| io::Error::other("the control thread has ended");
-        Ok(self.begin.try_send((face, listener)).map_err(ended)?)
+        Ok(self.stage.try_send(Stage::Serving(face, listener)).map_err(ended)?)
     }
 
     /// Drains the node and tells its cores to stop, as the first SIGTERM does. Returns at once.
@@ -166,8 +183,8 @@ impl Drop for ControlHandle {
     }
 }
 
-/// Starts the control thread. Until [`ControlHandle::serve`] all it does is to end the process when
-/// a signal comes.
+/// Starts the control thread. Until [`ControlHandle::serve`] it ends the process when a signal
+/// comes.
 pub fn spawn(signals: Signals) -> Result<ControlHandle, ControlError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let received = {
@@ -176,33 +193,45 @@ pub fn spawn(signals: Signals) -> Result<ControlHandle, ControlError> {
     };
     // Room for a stop and an end: there is nothing else to say.
     let (order, orders) = flume::bounded(2);
-    let (begin, begins) = flume::bounded(1);
+    let (stage, stages) = flume::bounded(2);
     let thread = std::thread::Builder::new()
         .name("control".into())
-        .spawn(move || runtime.block_on(run(begins, received, orders)))?;
-    Ok(ControlHandle { thread: Some(thread), order, begin })
+        .spawn(move || runtime.block_on(run(stages, received, orders)))?;
+    Ok(ControlHandle { thread: Some(thread), order, stage })
+}
+
+/// Serves `routes` until the task is dropped, unless the listener is of no use.
+async fn serve_http(listener: TcpListener, routes: axum::Router, config: &NodeConfig) {
+    match tokio::net::TcpListener::from_std(listener) {
+        Ok(listener) => http::serve(listener, routes, config.certificates.clone()).await,
+        Err(error) => tracing::error!(%error, "HTTP cannot be served"),
+    }
+}
+
+/// The stage that follows the start.
+async fn after_the_start(stages: flume::Receiver<Stage>) -> Option<Stage> {
+    match stages.recv_async().await.ok()? {
+        Stage::Starting(config, listener) => tokio::select! {
+            () = serve_http(listener, http::router_of_the_start(), &config) => None,
+            next = stages.recv_async() => next.ok(),
+        },
+        serving => Some(serving),
+    }
 }
 
 async fn run(
-    begins: flume::Receiver<(Arc<http::Face>, TcpListener)>,
+    stages: flume::Receiver<Stage>,
     mut received: stop::Received,
     orders: flume::Receiver<Order>,
 ) {
-    let begun = tokio::select! {
+    let stage = tokio::select! {
         biased;
-        begun = begins.recv_async() => begun,
+        stage = after_the_start(stages) => stage,
         () = stop::end_on_signal(&mut received) => return,
         // A node that could not start: nothing else is ordered this early.
         _ = orders.recv_async() => return,
     };
-    let Ok((face, listener)) = begun else { return };
-    let listener = match tokio::net::TcpListener::from_std(listener) {
-        Ok(listener) => listener,
-        Err(error) => {
-            tracing::error!(%error, "HTTP cannot be served");
-            return;
-        }
-    };
+    let Some(Stage::Serving(face, listener)) = stage else { return };
     let sampling = async {
         let mut period = tokio::time::interval(collector::SAMPLE_PERIOD);
         period.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -213,9 +242,8 @@ async fn run(
             watch.look(&face.collector).await;
         }
     };
-    let certificates = face.collector.config().certificates.clone();
     tokio::select! {
-        () = http::serve(listener, http::router(face.clone()), certificates) => {}
+        () = serve_http(listener, http::router(face.clone()), face.collector.config()) => {}
         () = sampling => {}
         () = stop::supervise(&face, received, orders) => {}
     }

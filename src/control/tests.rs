@@ -646,6 +646,32 @@ fn connections_that_ask_nothing_keep_no_probe_out() {
     assert!(raw(cluster.address(1), probe).contains(" 200 "));
 }
 
+#[test]
+fn a_node_that_reads_its_logs_is_alive_and_not_ready() {
+    let control = spawn(Signals::Ignore).expect("a control thread");
+    let mut config = NodeConfig::clone(&config(1, 7_480));
+    config.http_port = 0;
+    let listener = control.answer_probes(&config).expect("a free port");
+    let port = listener.local_addr().expect("a bound address").port();
+    let cluster = Cluster { port, script: SharedScript::default(), nodes: vec![control] };
+    let (mut probe, mut answer) = (begin_probe(&cluster), String::new());
+    probe.read_to_string(&mut answer).expect("an answer");
+    assert!(answer.contains("connection: close"), "{answer}");
+    assert_eq!(cluster.get(1, "/healthz").0, 200);
+    for path in ["/readyz", "/v1/cores"] {
+        let (status, body) = cluster.get(1, path);
+        assert!(status == 503 && body.contains("is starting"), "{status} {body}");
+    }
+    let config = Arc::new(config);
+    let core = |core| play_core(config.clone(), CoreIndex(core), cluster.script.clone());
+    let cores = (0..CORES).map(core).collect();
+    cluster.nodes[0].serve(ControlOptions { config, listener, cores }).expect("begun");
+    let deadline = Instant::now() + DEADLINE;
+    while cluster.get(1, "/v1/cores").0 != 200 {
+        assert!(Instant::now() < deadline, "it serves");
+    }
+}
+
 /// Node 1 alone, and the port of a node 2 that answers nothing.
 fn beside_a_silent_node() -> (Cluster, TcpListener) {
     let (port, mut listeners) = listeners();

@@ -174,6 +174,9 @@ fn a_node_keeps_its_data_beside_others_that_have_begun_anew_without_theirs() {
         log.matches("another life of the cluster").count() == 8
     });
     assert_eq!(cluster.http(1, "/readyz").map(|(status, _)| status), Some(503));
+    cluster.wait("the leaders of the others show", DEADLINE, || {
+        cluster.shards(1).is_some_and(|all| all.iter().all(|shard| !shard["leader"].is_null()))
+    });
     // Two are a majority only if the first has kept its replicas.
     cluster.kill(3);
     mount(&mut cluster, 2);
@@ -316,7 +319,7 @@ fn a_node_without_a_log_does_not_start_beside_one_that_would_be_outdated() {
     let mut status = None;
     cluster.wait("it ends or serves", DEADLINE, || {
         status = refused.try_wait().expect("a child");
-        status.is_some() || cluster.http(1, "/healthz").is_some()
+        status.is_some() || cluster.shards(1).is_some()
     });
     let _ = refused.kill().and_then(|()| refused.wait());
     assert_eq!(status.and_then(|status| status.code()), Some(2));

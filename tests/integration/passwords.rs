@@ -1,6 +1,6 @@
 //! A password keeps strangers out: clients, operators, and nodes.
 
-use std::io::Read as _;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -78,6 +78,37 @@ fn a_cluster_with_a_password_serves_who_knows_it_and_nobody_else() {
         let log = std::fs::read_to_string(cluster.log_path(1)).unwrap_or_default();
         log.contains("node 3 does not know the password")
     });
+}
+
+#[test]
+fn a_stranger_in_the_place_of_a_node_is_not_believed() {
+    const FORGED: &str = r#"{"shards": []}"#;
+    let directory = tempfile::tempdir().expect("a directory");
+    let extra = password_file(directory.path(), "secret\n");
+    let mut cluster = Cluster::start(Shape { extra, ..Shape::default() });
+    let address = cluster.socket(1, 7480);
+    let unanswered = move || {
+        let request = "GET /v1/shards HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\
+                       Authorization: Bearer secret\r\n\r\n";
+        let (_, body) = http::ask(address, request).expect("an answer");
+        let view: serde_json::Value = serde_json::from_str(&body).expect("JSON");
+        view["unanswered"].as_array().cloned().unwrap_or_default()
+    };
+    cluster.wait("the true nodes are believed", DEADLINE, || unanswered().is_empty());
+    cluster.kill(3);
+    let stranger = TcpListener::bind(cluster.socket(3, 7480)).expect("node 3 is gone");
+    stranger.set_nonblocking(true).expect("a socket");
+    let asking = std::thread::spawn(unanswered);
+    cluster.wait("node 1 has answered", DEADLINE, || {
+        while let Ok((stream, _)) = stranger.accept() {
+            stream.set_read_timeout(Some(DEADLINE)).expect("a socket");
+            BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+            let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n", FORGED.len());
+            let _ = write!(&stream, "{head}Coracle-Proof: 00\r\n\r\n{FORGED}");
+        }
+        asking.is_finished()
+    });
+    assert!(asking.join().expect("an answer").contains(&3.into()));
 }
 
 #[test]

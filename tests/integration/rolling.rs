@@ -166,7 +166,9 @@ fn a_node_that_does_not_serve_yet_ends_in_order_on_sigterm() {
         holder.is_some()
     });
     cluster.start_node(1);
-    cluster.wait_until_it_handles_signals(1);
+    cluster.wait("it says that it lives", CONNECT_DEADLINE, || {
+        cluster.http(1, "/healthz").is_some_and(|(status, _)| status == 200)
+    });
     assert!(cluster.terminate(1, Duration::from_secs(4)), "it ends with success, and at once");
 }
 
