@@ -27,7 +27,7 @@ use std::ops::Deref;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot};
+use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use crate::defect::{self, Defect};
@@ -605,6 +605,18 @@ impl Storage for RaftLog {
         };
         metadata.set_conf_state((*state.conf_state).clone());
         Ok(snapshot)
+    }
+}
+
+/// Reads an entry that changes the members of a group.
+///
+/// # Errors
+/// Why it is none. That includes a kind of change that raft-rs would panic at.
+pub(crate) fn decode_change(data: &[u8]) -> Result<ConfChange, String> {
+    let change: ConfChange = prost_011::Message::decode(data).map_err(|error| error.to_string())?;
+    match ConfChangeType::from_i32(change.change_type) {
+        Some(_) => Ok(change),
+        None => Err(format!("there is no change of kind {}", change.change_type)),
     }
 }
 

@@ -496,7 +496,7 @@ impl RecoveredReplica {
             EntryType::EntryNormal if entry.data.is_empty() => {}
             EntryType::EntryNormal => self.replay_commands(entry)?,
             EntryType::EntryConfChange => {
-                let change: ConfChange = prost_011::Message::decode(entry.data)
+                let change = crate::raft_log::decode_change(entry.data)
                     .map_err(|error| format!("entry {}: {error}", entry.index))?;
                 change_members(&mut self.conf_state, &change);
             }

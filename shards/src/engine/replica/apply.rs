@@ -9,7 +9,7 @@
 //! command (checking it takes its lengths, warming its key), a lookup beside that in the store's
 //! table.
 
-use raft::eraftpb::{ConfChange, Entry, EntryType};
+use raft::eraftpb::{Entry, EntryType};
 
 use super::{Proposed, Replica};
 use crate::command::{Command, is_encoded_question};
@@ -300,15 +300,9 @@ impl Replica {
         let describe = |error: &dyn std::fmt::Display| {
             format!("entry {} changes the configuration impossibly: {error}", entry.index)
         };
-        let conf_state = if entry.entry_type() == EntryType::EntryConfChange {
-            let change: ConfChange =
-                prost_011::Message::decode(&entry.data[..]).map_err(|error| describe(&error))?;
-            self.raw.apply_conf_change(&change).map_err(|error| describe(&error))?
-        } else {
-            let change: raft::eraftpb::ConfChangeV2 =
-                prost_011::Message::decode(&entry.data[..]).map_err(|error| describe(&error))?;
-            self.raw.apply_conf_change(&change).map_err(|error| describe(&error))?
-        };
+        let change =
+            crate::raft_log::decode_change(&entry.data).map_err(|error| describe(&error))?;
+        let conf_state = self.raw.apply_conf_change(&change).map_err(|error| describe(&error))?;
         let is_member = conf_state.voters.contains(&self.me.0);
         self.log.set_conf_state(conf_state);
         if !is_member && self.leads() {

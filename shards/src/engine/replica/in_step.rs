@@ -66,6 +66,7 @@ impl Replica {
             && append.index == index - 1
             && last_term() == Some(Term(append.log_term))
             && entry.term == raft.term
+            && super::receiving::is_proposable(entry.entry_type)
             && self.log.is_seen_whole(entry.data);
         if !is_next {
             return false;

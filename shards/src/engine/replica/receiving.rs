@@ -10,13 +10,19 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use raft::StateRole;
-use raft::eraftpb::{ConfState, Message, MessageType};
+use raft::eraftpb::{ConfState, EntryType, Message, MessageType};
 
 use super::{Replica, Staged};
 use crate::defect::{self, Defect};
 use crate::engine::transfers::Arrived;
 use crate::ids::{Index, NodeId, ReplicaId, Term, Version};
 use crate::raft_log::is_stub;
+
+/// Whether a leader makes entries of this type. raft-rs panics at a number that is none.
+#[inline]
+pub(super) fn is_proposable(entry_type: i32) -> bool {
+    entry_type == EntryType::EntryNormal as i32 || entry_type == EntryType::EntryConfChange as i32
+}
 
 impl Replica {
     /// Takes a Raft message from `from`'s node, with the data of its last entry if that is not in
@@ -98,13 +104,15 @@ impl Replica {
     /// raft-rs has term zero for every index behind its log. It would find that a position or an
     /// entry with that term matches, and take for appended what is not.
     fn is_fit(&self, from: NodeId, message: &Message) -> bool {
-        let last = self.log.last().0;
+        let (last, raft) = (self.log.last().0, &self.raw.raft);
         let is_ours = message.to == self.me.0
             && ReplicaId(message.from).node() == from
             && message.from != self.me.0;
         let entries_follow =
             message.entries.iter().zip(message.index.saturating_add(1)..).all(|(entry, index)| {
-                entry.index == index && (1..=message.term).contains(&entry.term)
+                entry.index == index
+                    && (1..=message.term).contains(&entry.term)
+                    && is_proposable(entry.entry_type)
             });
         if !is_ours || message.term == 0 || message.snapshot.is_some() || !entries_follow {
             return false;
@@ -119,7 +127,12 @@ impl Replica {
                     known.is_none_or(|term| term.0 == entry.term)
                 })
             }
-            MessageType::MsgHeartbeat => message.commit <= last,
+            // An append of this turn may have cut the log.
+            MessageType::MsgHeartbeat => message.commit <= last.min(raft.raft_log.last_index()),
+            // Votes are asked for only with a durable log, and raft-rs takes office with no other.
+            MessageType::MsgRequestVoteResponse if raft.state == StateRole::Candidate => {
+                message.reject || raft.raft_log.persisted == raft.raft_log.last_index()
+            }
             MessageType::MsgAppendResponse => message.index <= last || message.reject,
             MessageType::MsgHeartbeatResponse
             | MessageType::MsgRequestVote

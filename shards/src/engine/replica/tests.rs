@@ -364,6 +364,57 @@ fn no_change_of_members_from_before_a_snapshot_is_applied_behind_it() {
 }
 
 #[test]
+fn a_change_of_members_of_no_known_kind_stops_the_replica_and_not_the_node() {
+    let (mut replica, mut journal) = (member(), journal_in_memory());
+    let change = ConfChange { node_id: id(3).0, change_type: 7, ..ConfChange::default() };
+    let mut append = Message { commit: 2, ..message(MessageType::MsgAppend, 1) };
+    append.entries[0].set_entry_type(EntryType::EntryConfChange);
+    append.entries[0].data = prost_011::Message::encode_to_vec(&change);
+    assert!(hear(&mut replica, append));
+    with_courier(|courier| {
+        courier.work.begin_turn(&mut Vec::new());
+        replica.end_turn(now(), &mut journal, courier);
+    });
+    assert!(replica.has_stopped());
+}
+
+#[test]
+fn an_entry_of_a_type_that_no_leader_makes_is_refused() {
+    for entry_type in [EntryType::EntryConfChangeV2 as i32, 7] {
+        let mut append = message(MessageType::MsgAppend, 1);
+        append.entries[0].entry_type = entry_type;
+        assert!(!hear(&mut member(), append));
+    }
+}
+
+/// What node 2 says without any entry.
+fn bare(msg_type: MessageType, term: u64) -> Message {
+    Message { entries: Vec::new(), ..message(msg_type, term) }
+}
+
+#[test]
+fn a_heartbeat_cannot_commit_what_an_append_of_the_same_turn_has_cut_off() {
+    let (mut replica, mut journal) = (member(), journal_in_memory());
+    let mut append = message(MessageType::MsgAppend, 1);
+    append.entries.push(Entry { index: 3, term: 1, ..Entry::default() });
+    assert!(hear(&mut replica, append));
+    with_courier(|courier| _ = replica.end_turn(now(), &mut journal, courier));
+    let mut replacing = message(MessageType::MsgAppend, 2);
+    replacing.entries[0].term = 2;
+    assert!(hear(&mut replica, replacing));
+    assert!(!hear(&mut replica, Message { commit: 3, ..bare(MessageType::MsgHeartbeat, 2) }));
+}
+
+#[test]
+fn a_vote_that_was_not_asked_for_elects_nobody() {
+    let mut replica = member();
+    assert!(hear(&mut replica, message(MessageType::MsgAppend, 1)));
+    assert!(hear(&mut replica, bare(MessageType::MsgTimeoutNow, 1)));
+    assert_eq!(replica.raw.raft.state, StateRole::Candidate);
+    assert!(!hear(&mut replica, bare(MessageType::MsgRequestVoteResponse, 2)));
+}
+
+#[test]
 fn a_snapshot_that_no_honest_leader_sends_is_refused() {
     let changes: [fn(&mut raft::eraftpb::SnapshotMetadata); 9] = [
         |metadata| metadata.term = 0,

@@ -143,7 +143,7 @@ fn usual_message(replica: &Replica, random: &mut SplitMix) -> Message {
 /// Changes one thing about a message or about the node that it comes from.
 fn alter(message: &mut Message, from: &mut NodeId, lot: u64) {
     let (next, term) = (message.index + 1, message.term);
-    match lot % 21 {
+    match lot % 22 {
         0 => message.term += 1,
         1 => message.term -= 1,
         2 => message.to = id(3).0,
@@ -167,6 +167,7 @@ fn alter(message: &mut Message, from: &mut NodeId, lot: u64) {
         }
         18 => (message.index, message.log_term) = (next, 0),
         19 => message.entries = vec![entry(next, 0, 1)],
+        20 => message.entries = vec![Entry { entry_type: 7, ..entry(next, term, 1) }],
         _ => message.entries.clear(),
     }
     for (entry, index) in message.entries.iter_mut().zip(message.index + 1..) {
