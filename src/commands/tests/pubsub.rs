@@ -174,6 +174,20 @@ fn a_transaction_publishes_when_it_is_done_and_only_then() {
 }
 
 #[test]
+fn a_transaction_that_has_run_publishes_although_its_answers_are_withheld() {
+    for others in ["", "SET b 1\r\n"] {
+        let mut rig = Rig::new(PortKind::AnyCore);
+        rig.command("HELLO 3");
+        rig.command("SUBSCRIBE c");
+        rig.engine.key_failure = Some((b"first".to_vec(), Status::AnswersTooLong));
+        let input = format!("MULTI\r\nSET first 1\r\n{others}PUBLISH c m\r\nEXEC\r\n");
+        let output = text(&rig.exchange(input.as_bytes()));
+        assert!(output.contains("message") && output.contains("-UNKNOWN"), "{output}");
+        assert_eq!(rig.session.outstanding(), 0);
+    }
+}
+
+#[test]
 fn a_transaction_of_which_one_shard_refuses_its_part_publishes_nothing() {
     let mut rig = Rig::new(PortKind::AnyCore);
     rig.command("HELLO 3");

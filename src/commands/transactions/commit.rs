@@ -227,6 +227,10 @@ impl Commit {
             Status::ConditionFailed => {
                 encode::nil_array(&mut self.progress.failure, self.progress.version)
             }
+            // It is done, so its messages go out.
+            Status::AnswersTooLong if self.parts.len() == 1 && self.progress.is_write => {
+                self.progress.dropped_bytes += 1;
+            }
             status if self.parts.len() == 1 => {
                 encode::error(&mut self.progress.failure, errors::of_status(status).as_bytes());
                 if self.progress.is_guarded {
@@ -239,8 +243,11 @@ impl Commit {
                 for &(_, token) in tokens {
                     self.aside.answer(&Reply::bare(token, status), None, buffers);
                 }
-                let is_not_done = status.class() == Class::NotDone;
-                self.refuse_calls(if is_not_done { status } else { Status::Overloaded }, buffers);
+                match status.class() {
+                    Class::NotDone => self.refuse_calls(status, buffers),
+                    _ if status == Status::AnswersTooLong => {}
+                    _ => self.refuse_calls(Status::Overloaded, buffers),
+                }
             }
         }
         if !self.progress.failure.is_empty() {
