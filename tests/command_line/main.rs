@@ -85,10 +85,15 @@ struct Demo {
 impl Demo {
     /// Starts one without load, and waits until it says how to connect.
     fn start() -> Demo {
+        Demo::start_until("--seconds=0", "stays up until Ctrl-C")
+    }
+
+    /// Starts one with a flag for its load, and waits until it says these words.
+    fn start_until(load: &str, words: &str) -> Demo {
         let turn = turn();
         let directory = tempfile::tempdir().expect("a directory");
         let port = port_base();
-        let mut child = coracle(&["demo", "--seconds=0", "--cores=1", "--shards=6"])
+        let mut child = coracle(&["demo", load, "--cores=1", "--shards=6"])
             .arg(format!("--port={port}"))
             .env("TMPDIR", directory.path())
             .stdout(Stdio::piped())
@@ -97,7 +102,7 @@ impl Demo {
         let mut out = BufReader::new(child.stdout.take().expect("a pipe"));
         let mut nodes = Vec::new();
         let mut line = String::new();
-        while !line.contains("stays up until Ctrl-C") {
+        while !line.contains(words) {
             line.clear();
             assert_ne!(out.read_line(&mut line).expect("a line"), 0, "the demo ended early");
             let process = line.split_once("(process ").and_then(|(_, rest)| rest.split(')').next());
@@ -239,6 +244,16 @@ fn a_demo_whose_node_dies_during_the_load_fails_and_says_so() {
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(said.contains("node 2 has ended: signal 9"), "{said}");
+}
+
+#[test]
+fn a_demo_that_is_to_stay_up_outlives_its_first_node_during_the_load() {
+    let mut demo = Demo::start_until("--seconds=1", "Load for");
+    signal(demo.nodes[0], libc::SIGKILL);
+    let mut lines = (&mut demo.out).lines().map_while(Result::ok);
+    assert!(lines.any(|line| line.contains("node 1 has ended")));
+    signal(demo.child.id(), libc::SIGTERM);
+    assert_eq!(demo.end().0, Some(0));
 }
 
 #[test]

@@ -123,13 +123,20 @@ async fn session(cluster: &mut Cluster, options: &DemoOptions) -> Result<(), Com
     stay_up(cluster).await
 }
 
+/// The table of the first node that answers: any may have been killed.
 async fn leadership(cluster: &Cluster) -> Result<String, CommandError> {
-    let failed = |error: &dyn std::fmt::Display| CommandError::Failed(error.to_string());
-    let address = cluster.http_address(1);
-    let answer = Caller::default().get(address, "/v1/shards", TABLE_DEADLINE).await;
-    let answer = answer.map_err(|error| failed(&error))?;
-    let view: ShardsView = serde_json::from_slice(&answer.body).map_err(|error| failed(&error))?;
-    Ok(shards::render(&view))
+    let mut reason = "all nodes have ended".to_owned();
+    for (id, _) in cluster.process_ids() {
+        let address = cluster.http_address(id);
+        match Caller::default().get(address, "/v1/shards", TABLE_DEADLINE).await {
+            Ok(answer) => match serde_json::from_slice::<ShardsView>(&answer.body) {
+                Ok(view) => return Ok(shards::render(&view)),
+                Err(error) => reason = error.to_string(),
+            },
+            Err(error) => reason = error.to_string(),
+        }
+    }
+    Err(CommandError::Failed(reason))
 }
 
 fn directions(cluster: &Cluster) -> String {
