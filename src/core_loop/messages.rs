@@ -29,6 +29,8 @@ use crate::net::clock;
 use crate::pubsub::duties::{Duty, Step};
 use crate::pubsub::exchange::{PROGRESS, PROGRESS_INTERVAL};
 
+/// Behind more bytes that wait on a link no long lists of names are sent.
+const NAMES_BACKLOG_BYTES_MAX: usize = 1 << 20;
 /// Messages that clients of a core have not taken, in bytes.
 const PUSHED_BYTES_MAX: usize = 256 << 20;
 /// Messages that are gathered for clients before they are sent, in bytes: one that many listen to
@@ -191,11 +193,12 @@ impl State {
         }
     }
 
-    fn answer(&mut self, duty: Duty, follow_ups: &mut FollowUps) {
+    fn answer(&mut self, mut duty: Duty, follow_ups: &mut FollowUps) {
         if duty.is_forgotten {
             return;
         }
         let from = duty.from;
+        duty.withhold_names_if(|| self.peers.waiting_turn_bytes(from) > NAMES_BACKLOG_BYTES_MAX);
         let answers = duty.finish();
         if from == self.here {
             return self.pubsub.exchange.answered_here(answers.number, answers.answers);

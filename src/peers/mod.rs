@@ -338,6 +338,12 @@ impl Peers {
         self.links.get_mut(&to)?.standing.as_mut()?.bulk.as_mut()?.tell_waiting()
     }
 
+    /// How many bytes wait on the turn lane to `to`.
+    pub fn waiting_turn_bytes(&self, to: Address) -> usize {
+        let standing = self.links.get(&to).and_then(|link| link.standing.as_ref());
+        standing.map_or(0, |standing| standing.turn.waiting_bytes())
+    }
+
     /// The stream of a lane, to wait for room on.
     pub fn stream(&mut self, pending: Pending) -> Option<Rc<Stream>> {
         self.writer(pending)?.stream().cloned()

@@ -125,6 +125,11 @@ impl Writer {
         self.stream.as_ref()
     }
 
+    /// How many bytes wait.
+    pub fn waiting_bytes(&self) -> usize {
+        self.waiting_bytes
+    }
+
     /// About how many bytes wait, if that is not what it has said last.
     pub fn tell_waiting(&mut self) -> Option<usize> {
         let bytes = self.waiting_bytes / TOLD_STEP_BYTES * TOLD_STEP_BYTES;

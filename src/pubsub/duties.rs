@@ -19,6 +19,8 @@ use super::listeners::{Listeners, Tried};
 
 /// What the names in the answers to one round may take, in bytes.
 const NAMED_BYTES_MAX: usize = 16 << 20;
+/// So many are sent whatever waits on the link.
+const FEW_NAMED_BYTES_MAX: usize = 16 << 10;
 /// What a name takes besides itself, about.
 const OVERHEAD_BYTES: usize = 32;
 
@@ -176,6 +178,15 @@ impl Duty {
         self.delivery.as_mut().map(|delivery| (delivery.current, &mut delivery.bundle))
     }
 
+    /// Leaves the names out of the answers if they are many, since the way to who asked `is_full`.
+    /// They travel in front of heartbeats, and nothing else holds back who asks for them.
+    pub fn withhold_names_if(&mut self, is_full: impl FnOnce() -> bool) {
+        if self.named_bytes > FEW_NAMED_BYTES_MAX && is_full() {
+            let named = self.answers.iter_mut().filter(|answer| !answer.names.is_empty());
+            named.for_each(|answer| *answer = Answer { is_cut: true, ..Answer::default() });
+        }
+    }
+
     /// The answers, when all is done.
     pub fn finish(self) -> Answers {
         Answers { number: self.number, answers: self.answers }
@@ -186,7 +197,7 @@ impl Duty {
         let (found, rest) = listeners.names(&naming.call, naming.from);
         self.named_bytes += found.iter().map(|name| name.len() + OVERHEAD_BYTES).sum::<usize>();
         naming.names.extend(found);
-        if self.named_bytes > NAMED_BYTES_MAX {
+        if self.named_bytes > NAMED_BYTES_MAX && !naming.names.is_empty() {
             self.answers.push(Answer { is_cut: true, ..Answer::default() });
             return Step::Answered;
         }
@@ -323,10 +334,12 @@ mod tests {
         (0..1_000).for_each(|id| assert!(listeners.add(id, Topic::Channel, &name(id))));
         let names = vec![Bytes::from_static(b"*")];
         let call = Call { task: Task::NameChannels.into(), names, ..Call::default() };
-        let mut duty = Duty::new(core(2, 0), Round { number: 1, calls: vec![call; 10] });
+        let none = Call { names: vec![Bytes::from_static(b"other")], ..call.clone() };
+        let calls = [vec![call; 10], vec![none]].concat();
+        let mut duty = Duty::new(core(2, 0), Round { number: 1, calls });
         receivers(&mut duty, &listeners);
         let answers = duty.finish().answers;
-        assert!(!answers[0].is_cut && answers[9].is_cut);
+        assert!(!answers[0].is_cut && answers[9].is_cut && !answers[10].is_cut);
         let bytes = answers.iter().flat_map(|answer| &answer.names).map(Bytes::len).sum::<usize>();
         assert!(bytes <= NAMED_BYTES_MAX, "{bytes}");
     }

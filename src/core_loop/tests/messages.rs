@@ -1,8 +1,9 @@
 //! What a core with more messages than it can hand out tells others, and who waits for it.
 
 use std::io::Write;
+use std::rc::Rc;
 
-use proto::notes::Round;
+use proto::notes::{Call, Round, Task};
 use shards::ids::{Address, CoreIndex, NodeId};
 
 use super::{Plan, open_by_hand, wait_until};
@@ -10,6 +11,7 @@ use crate::core_loop::client::{Next, serve_client};
 use crate::core_loop::state::State;
 use crate::core_loop::turn::FollowUps;
 use crate::net::runtime::{on_an_executor, spawn, yield_now};
+use crate::net::stream::{Stream, socket_pair};
 use crate::pubsub::duties::Duty;
 use crate::pubsub::exchange::PROGRESS_INTERVAL;
 use crate::pubsub::listeners::Topic;
@@ -48,6 +50,34 @@ fn a_core_says_that_it_goes_on_and_answers_unless_the_link_has_broken_meanwhile(
             assert!(state.pubsub.duties.is_empty());
         });
     }
+}
+
+#[test]
+fn long_lists_of_names_do_not_pile_up_in_front_of_heartbeats() {
+    const NAMES: u32 = 1_000;
+    const NAME_BYTES: usize = 4_000;
+    on_an_executor(|| async {
+        let shared = Plan { nodes: 2, ..Plan::single() }.assemble().shared;
+        shared.state.borrow_mut().note_cores(OTHER.node, 1);
+        let (near, _far) = socket_pair();
+        let link = Rc::new(Stream::new(near.into(), &shared.sockets).expect("a stream"));
+        shared.link_up(OTHER, &link, 1, 100);
+        let state = &mut *shared.state.borrow_mut();
+        for id in 0..NAMES {
+            let name = format!("{id:NAME_BYTES$}");
+            assert!(state.pubsub.listeners.add(id, Topic::Channel, name.as_bytes()));
+        }
+        let names = vec![b"*"[..].into()];
+        let call = Call { task: Task::NameChannels.into(), names, ..Call::default() };
+        let rounds = (0..10).map(|number| Round { number, calls: vec![call.clone()] });
+        state.pubsub.duties.extend(rounds.map(|round| Duty::new(OTHER, round)));
+        wait_until("all are answered", || {
+            state.exchange_notes(&mut FollowUps::default());
+            state.pubsub.duties.is_empty()
+        });
+        let lists = state.peers.waiting_turn_bytes(OTHER).div_ceil(NAMES as usize * NAME_BYTES);
+        assert!((1..=2).contains(&lists), "{lists} wait");
+    });
 }
 
 #[test]
