@@ -17,7 +17,7 @@ use super::table::{Side, Table, bytes, grouped};
 use super::{CommandError, digest};
 use crate::control::fetch::{self, Caller};
 use crate::control::view::{
-    ErrorView, HealthView, RecoverWish, ShardView, ShardsView, TransferDone, TransferWish,
+    ErrorView, HealthView, RecoverWish, STARTING, ShardView, ShardsView, TransferDone, TransferWish,
 };
 use crate::passwords::Passwords;
 
@@ -198,12 +198,17 @@ impl Node {
         T: serde::de::DeserializeOwned,
         F: Future<Output = Result<fetch::Answer, fetch::FetchError>>,
     {
-        let mut last = None;
+        let mut last = String::new();
         for address in &self.addresses {
             match self.runtime.block_on(request(*address)) {
-                Ok(answer) => return read_answer(&answer),
+                Ok(answer) => match read_answer(&answer) {
+                    Err(CommandError::Failed(reason)) if reason == STARTING => last = reason,
+                    outcome => return outcome,
+                },
                 // A name with two addresses of which only one is served, as localhost often is.
-                Err(error @ fetch::FetchError::Connect { .. }) => last = Some(error),
+                Err(error @ fetch::FetchError::Connect { .. }) => {
+                    last = format!("{error}; is a node running there? (--addr)");
+                }
                 Err(error @ fetch::FetchError::Broken { .. }) if !self.caller.encrypts() => {
                     let hint = "if the nodes encrypt, give --tls-authority";
                     return Err(CommandError::Failed(format!("{error}; {hint}")));
@@ -211,8 +216,7 @@ impl Node {
                 Err(error) => return Err(CommandError::Failed(error.to_string())),
             }
         }
-        let reason = last.map_or_else(String::new, |error| error.to_string());
-        Err(CommandError::Failed(format!("{reason}; is a node running there? (--addr)")))
+        Err(CommandError::Failed(last))
     }
 }
 
@@ -383,6 +387,19 @@ fn missing(view: &ShardsView) -> String {
 mod tests {
     use super::*;
     use crate::control::view::{LeaderPlace, ReplicaView, RoleView};
+
+    #[test]
+    fn of_the_addresses_of_a_name_one_whose_node_is_starting_is_passed_over() {
+        let mut node = Node::resolve("127.0.0.1", Caller::default()).expect("an address");
+        node.addresses.push(([127, 0, 0, 2], HTTP_PORT).into());
+        let asked: Result<u8, _> = node.ask(|address| async move {
+            Ok(match address.ip() == IpAddr::from([127, 0, 0, 1]) {
+                true => fetch::Answer::of(503, format!(r#"{{"error":"{STARTING}"}}"#)),
+                false => fetch::Answer::of(200, "7".to_owned()),
+            })
+        });
+        assert_eq!(asked.expect("an answer"), 7);
+    }
 
     fn shard(number: u16, leader: Option<u16>) -> ShardView {
         let place = |node| LeaderPlace { node, core: 1, addr: format!("127.0.0.{node}:7402") };

@@ -73,6 +73,15 @@ pub struct Answer {
     challenge: Option<u64>,
 }
 
+#[cfg(test)]
+impl Answer {
+    /// One that nobody has given.
+    pub fn of(status: u16, body: String) -> Self {
+        let status = StatusCode::from_u16(status).expect("a status");
+        Answer { status, body: body.into(), challenge: None }
+    }
+}
+
 /// Who asks: what he shows to be let in, and how he makes sure whom he has reached.
 #[derive(Clone, Debug, Default)]
 pub struct Caller {

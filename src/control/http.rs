@@ -37,7 +37,7 @@ use super::recover::recover;
 use super::transfer::{Hop, transfer};
 use super::view::{
     CoresView, ErrorView, LimitsView, LimitsWish, ReadinessView, RecoverWish, ReplicasView,
-    ShardsView, TransferDone, TransferWish,
+    STARTING, ShardsView, TransferDone, TransferWish,
 };
 use super::{cluster, metrics, readiness};
 use crate::certificates::Certificates;
@@ -104,13 +104,12 @@ pub fn router(face: Arc<Face>) -> Router {
 /// The routes of a node that reads its logs: it lives, and has nothing else to say. No connection
 /// is kept, since it would go on hearing that.
 pub fn router_of_the_start() -> Router {
-    const REASON: &str = "the node is starting";
-    let unready = ReadinessView { ready: false, reasons: vec![REASON.to_owned()] };
+    let unready = ReadinessView { ready: false, reasons: vec![STARTING.to_owned()] };
     let close = async |response: Response| ([(header::CONNECTION, "close")], response);
     Router::new()
         .route("/healthz", get("ok\n"))
         .route("/readyz", get((StatusCode::SERVICE_UNAVAILABLE, Json(unready))))
-        .fallback(|| async { failure(StatusCode::SERVICE_UNAVAILABLE, REASON) })
+        .fallback(|| async { failure(StatusCode::SERVICE_UNAVAILABLE, STARTING) })
         .layer(axum::middleware::map_response(close))
 }
 

@@ -302,6 +302,9 @@ pub struct TransferDone {
     pub returns_to: Option<u16>,
 }
 
+/// Why a node that reads its logs has done nothing, and is not ready.
+pub const STARTING: &str = "the node is starting";
+
 /// The answer to anything that went wrong.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErrorView {

@@ -157,6 +157,11 @@ fn a_node_without_its_disk_is_filled_by_the_others() {
 fn a_node_keeps_its_data_beside_others_that_have_begun_anew_without_theirs() {
     let mut cluster = Cluster::start(shape());
     let keys = write_until(&mut cluster, "mounted", 1_000, kill_all);
+    // Its terms get ahead of those that the other life comes to.
+    for _ in 0..4 {
+        start_all(&mut cluster);
+        kill_all(&mut cluster);
+    }
     let unmounted = |cluster: &Cluster, node| cluster.data_path(node).with_extension("unmounted");
     for node in 1..=3 {
         std::fs::rename(cluster.data_path(node), unmounted(&cluster, node)).expect("a directory");
