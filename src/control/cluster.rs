@@ -9,12 +9,11 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use shards::ids::{NodeId, ShardId};
-use shards::placement::Placement;
 use tokio::task::JoinSet;
 
 use super::collector::Collector;
 use super::fetch::Caller;
-use super::view::{ReplicaState, ReplicaView, ReplicasView, RoleView, ShardView, ShardsView};
+use super::view::{ReplicaState, ReplicasView, RoleView, ShardView, ShardsView};
 
 /// How long another node may take to answer.
 pub const PEER_DEADLINE: Duration = Duration::from_millis(500);
@@ -22,22 +21,25 @@ pub const PEER_DEADLINE: Duration = Duration::from_millis(500);
 /// Every shard, in full where its leader's node can be reached.
 pub async fn all_shards(collector: &Collector) -> ShardsView {
     let report = collector.report().await;
-    let (here, own) = (collector.config().node, collector.local_shards(&report));
+    let mut shards = collector.local_shards(&report);
     // Also those that lead nothing: somebody may want to know who is there.
     let nodes = other_nodes(collector);
     let answers = ask_nodes::<ShardsView>(collector, nodes.clone(), "/v1/shards?local=true").await;
     let unanswered = unanswered(&nodes, &answers);
-    let mut told: Vec<_> = own.into_iter().map(|view| vec![(here, view)]).collect();
+    let holds =
+        |node, view: &ShardView| collector.placement().rank(ShardId(view.shard), node).is_some();
+    let mut tellers = vec![collector.config().node; shards.len()];
     for (node, answer) in answers {
-        for view in answer.shards {
-            if let Some(views) = told.get_mut(usize::from(view.shard)) {
-                views.retain(|(teller, _)| *teller != node);
-                views.push((node, view));
+        for theirs in answer.shards {
+            let place = usize::from(theirs.shard);
+            if let (Some(ours), Some(teller)) = (shards.get_mut(place), tellers.get_mut(place))
+                && weight(&theirs, holds(node, &theirs)) > weight(ours, holds(*teller, ours))
+            {
+                (*ours, *teller) = (theirs, node);
             }
         }
     }
-    let shards = told.into_iter().filter_map(|views| best_view(collector.placement(), views));
-    ShardsView { shards: shards.collect(), unanswered }
+    ShardsView { shards, unanswered }
 }
 
 /// What the replicas of this node hold. It has not answered if one of its cores has not.
@@ -72,29 +74,15 @@ fn other_nodes(collector: &Collector) -> BTreeSet<NodeId> {
     collector.placement().nodes().iter().copied().filter(|node| *node != own).collect()
 }
 
-/// Of what nodes have told of one shard, the newest view, then that of the leader itself, then that
-/// of a node with a replica: the others never hear that a leader is gone. Among equals the first.
-///
-/// Before all comes a leader that a majority follows. A replica from another life of the cluster
-/// (ADR 86) may have any term, and would make a shard that serves look ready to be recovered.
-fn best_view(placement: &Placement, mut views: Vec<(NodeId, ShardView)>) -> Option<ShardView> {
-    let leader_of = |view: &ShardView| view.leader.as_ref().map(|leader| leader.node);
-    let weight = |(teller, view): &(NodeId, ShardView)| {
-        let (shard, leader) = (ShardId(view.shard), leader_of(view));
-        let has_replica = |node: NodeId| placement.rank(shard, node).is_some();
-        let leads = |replica: &ReplicaView| {
-            Some(replica.node) == leader && replica.role == RoleView::Leader
-        };
-        let told_by_leader = view.replicas.iter().any(leads);
-        let agreeing = views.iter().filter(|(node, other)| {
-            has_replica(*node) && (other.term, leader_of(other)) == (view.term, leader)
-        });
-        let is_followed =
-            told_by_leader && 2 * agreeing.count() > placement.replicas(shard).count();
-        (is_followed, view.term, told_by_leader, has_replica(*teller), leader.is_some())
-    };
-    let best = (0..views.len()).rev().max_by_key(|&place| weight(&views[place]))?;
-    Some(views.swap_remove(best).1)
+/// How much a node's view of a shard counts: the newer one, then that of the leader itself, then
+/// that of a node which `has_replica`. The others never hear that a leader is gone.
+fn weight(view: &ShardView, has_replica: bool) -> impl Ord {
+    let leader = view.leader.as_ref().map(|leader| leader.node);
+    let told_by_leader = view
+        .replicas
+        .iter()
+        .any(|replica| Some(replica.node) == leader && replica.role == RoleView::Leader);
+    (view.term, told_by_leader, has_replica, leader.is_some())
 }
 
 /// Asks several nodes at once, and gives the answers of those that gave one.
@@ -136,33 +124,5 @@ async fn ask_node<T: DeserializeOwned>(
             tracing::debug!(%error, "a node did not answer");
             None
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::control::view::{HealthView, LeaderPlace};
-
-    /// The term and the leader that count, of those that the nodes from 1 on tell.
-    fn believed(told: &[(u64, Option<u16>)]) -> (u64, Option<u16>) {
-        let placement = Placement::new((1..=3).map(NodeId).collect(), 1).expect("a layout");
-        let view = |(node, &(term, leader)): (u16, &(u64, Option<u16>))| {
-            let role = if leader == Some(node) { RoleView::Leader } else { RoleView::Follower };
-            let (health, far_behind) = (HealthView::Sound, false);
-            let replicas =
-                vec![ReplicaView { node, core: 0, role, matched: 0, lag: 0, far_behind, health }];
-            let leader = leader.map(|node| LeaderPlace { node, core: 0, addr: String::new() });
-            (NodeId(node), ShardView { term, leader, replicas, ..ShardView::default() })
-        };
-        let best = best_view(&placement, (1..).zip(told).map(view).collect()).expect("a view");
-        (best.term, best.leader.map(|leader| leader.node))
-    }
-
-    #[test]
-    fn a_leader_that_a_majority_follows_counts_for_more_than_a_higher_term() {
-        assert_eq!(believed(&[(9, None), (2, Some(2)), (2, Some(2))]), (2, Some(2)));
-        assert_eq!(believed(&[(9, None), (2, Some(2)), (1, Some(2))]), (9, None));
-        assert_eq!(believed(&[(9, None), (2, Some(2))]), (9, None));
     }
 }

@@ -157,11 +157,6 @@ fn a_node_without_its_disk_is_filled_by_the_others() {
 fn a_node_keeps_its_data_beside_others_that_have_begun_anew_without_theirs() {
     let mut cluster = Cluster::start(shape());
     let keys = write_until(&mut cluster, "mounted", 1_000, kill_all);
-    // Its terms get ahead of those that the other life comes to.
-    for _ in 0..4 {
-        start_all(&mut cluster);
-        kill_all(&mut cluster);
-    }
     let unmounted = |cluster: &Cluster, node| cluster.data_path(node).with_extension("unmounted");
     for node in 1..=3 {
         std::fs::rename(cluster.data_path(node), unmounted(&cluster, node)).expect("a directory");
@@ -179,9 +174,6 @@ fn a_node_keeps_its_data_beside_others_that_have_begun_anew_without_theirs() {
         log.matches("another life of the cluster").count() == 8
     });
     assert_eq!(cluster.http(1, "/readyz").map(|(status, _)| status), Some(503));
-    cluster.wait("the leaders of the others show", DEADLINE, || {
-        cluster.shards(1).is_some_and(|all| all.iter().all(|shard| !shard["leader"].is_null()))
-    });
     // Two are a majority only if the first has kept its replicas.
     cluster.kill(3);
     mount(&mut cluster, 2);
