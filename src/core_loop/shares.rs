@@ -8,6 +8,7 @@
 //! (RFC 8290) shares out a link: in rounds among the flows that are behind, with the others first.
 //!
 //! A share is large enough for what a turn and a write cost to be spread over many requests.
+//! It is larger where few wait, and a turn calls fewer then, so that it is no longer (ADR 89).
 //! Values in the middle of which a connection is are not counted: other limits hold there.
 //!
 //! Invariants: who waits here has brought requests that are not answered, or others have, so that
@@ -27,10 +28,14 @@ const UNDER_WAY_MAX: usize = 8 << 10;
 /// With so many bytes of them it is full as well. All replicas and their disks have to take these,
 /// which is done for some hundred megabytes in a second.
 const UNDER_WAY_BYTES_MAX: usize = 8 << 20;
-/// How many connections of the queue one turn calls,
-const CALLS_PER_TURN: usize = 16;
-/// and how many bytes each of them may bring.
-pub const SHARE_BYTES: usize = 16 << 10;
+/// How many bytes the connections that one turn calls may bring together.
+const CALLED_BYTES: usize = 256 << 10;
+/// How many turns it takes to call all of a queue, if shares can be of that size.
+const ROUND_TURNS: usize = 4;
+/// With a smaller share a write to a socket is hardly worth it,
+const SHARE_BYTES_MIN: usize = 16 << 10;
+/// and a larger one has more short requests than a connection may have in flight.
+const SHARE_BYTES_MAX: usize = CALLED_BYTES / 4;
 /// How many bytes a connection may bring to a full core without having queued.
 pub const SMALL_BYTES: usize = 1 << 10;
 /// Who has asked so much at once is demanding: one command can name thousands of keys.
@@ -60,6 +65,8 @@ pub struct Shares {
     under_way: usize,
     /// Bytes of them, where each that was answered counted for as much as the others.
     under_way_bytes: usize,
+    /// What those may bring who were called last; zero before anybody was.
+    share_bytes: usize,
 }
 
 impl Shares {
@@ -78,7 +85,7 @@ impl Shares {
         if self.queue.is_empty() && !self.is_full(gathered) {
             return SCRATCH_BYTES;
         }
-        if has_share { SHARE_BYTES } else { SMALL_BYTES }
+        if has_share { self.share_bytes.max(SHARE_BYTES_MIN) } else { SMALL_BYTES }
     }
 
     /// Whether anybody waits for a share.
@@ -109,8 +116,14 @@ impl Shares {
     }
 
     /// How many may bring a share, now that a turn ends.
-    pub fn calls(&self) -> usize {
-        if self.is_full_already() { 0 } else { CALLS_PER_TURN }
+    pub fn calls(&mut self) -> usize {
+        if !self.may_call() {
+            return 0;
+        }
+        let (least, most) = (CALLED_BYTES / SHARE_BYTES_MAX, CALLED_BYTES / SHARE_BYTES_MIN);
+        let calls = (self.queue.len() / ROUND_TURNS).clamp(least, most);
+        self.share_bytes = CALLED_BYTES / calls;
+        calls
     }
 
     /// Whose share is next. It leaves the queue.
@@ -143,10 +156,22 @@ mod tests {
     }
 
     #[test]
+    fn shares_are_larger_where_few_wait_and_a_turn_brings_no_more_for_that() {
+        for (waiting, calls, share_kibibytes) in [(1, 4, 64), (32, 8, 32), (5_000, 16, 16)] {
+            let mut shares = Shares::default();
+            (0..waiting).for_each(|id| shares.queue(ConnectionId(id)));
+            assert_eq!(shares.calls(), calls);
+            let room = |has_share| shares.room_bytes(has_share, &RequestBatch::default());
+            assert_eq!([room(true), room(false)], [share_kibibytes << 10, SMALL_BYTES]);
+        }
+    }
+
+    #[test]
     fn a_core_is_full_with_many_requests_or_with_many_bytes_until_they_are_answered() {
         let none = RequestBatch::default();
         for (value, fill) in [(&b"v"[..], UNDER_WAY_MAX), (&[b'v'; 20_000], 420)] {
             let mut shares = Shares::default();
+            shares.queue(ConnectionId(0));
             shares.begin_turn(&batch(fill - 5, value));
             assert!(!shares.is_full(&none) && shares.calls() > 0);
             assert!(shares.is_full(&batch(5, value)), "what is gathered counts as well");
