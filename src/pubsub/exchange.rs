@@ -175,7 +175,7 @@ impl Merged {
             }
             Merged::Channels(Names { is_cut: true, .. })
             | Merged::Patterns(Names { is_cut: true, .. }) => {
-                encode::error(&mut out, b"ERR there are too many names for one answer, or for now");
+                encode::error(&mut out, b"ERR there are too many names for one answer");
             }
             Merged::Channels(Names { names, .. }) => {
                 encode::array(&mut out, names.len());
