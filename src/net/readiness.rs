@@ -525,12 +525,12 @@ mod tests {
             let set = ReadySet::attended();
             let (near, mut far) = pair(&set);
             // The socket grows for a while.
-            loop {
-                while near.send(&[0; 64 << 10]).expect("sent") != Transfer::WouldBlock {}
-                if !near.writable_unless_stalled(PATIENCE).await {
-                    break;
+            let given_up = with_deadline(100 * PATIENCE, async {
+                while near.writable_unless_stalled(PATIENCE).await {
+                    while near.send(&[0; 64 << 10]).expect("sent") != Transfer::WouldBlock {}
                 }
-            }
+            });
+            given_up.await.expect("who takes nothing is given up");
             // The reader has the same timers, so no stall of the machine makes him seem slower.
             let mut has_room = std::pin::pin!(near.writable_unless_stalled(PATIENCE));
             let has_room = loop {

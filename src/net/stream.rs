@@ -306,7 +306,8 @@ impl Stream {
     /// may be more than a megabyte.
     pub async fn writable_unless_stalled(&self, patience: Duration) -> bool {
         const LOOKS: u32 = 8;
-        let (mut left, mut looks_in_vain) = (self.unacknowledged_bytes(), 0);
+        // Nearly all waits end before the first look, and so cost no system call for it.
+        let (mut left, mut looks_in_vain) = (usize::MAX, 0);
         while looks_in_vain < LOOKS {
             if let Some(ready) = with_deadline(patience / LOOKS, self.writable()).await {
                 return ready.is_ok();

@@ -292,4 +292,9 @@ mod tests {
             proptest::prop_assert_eq!(text_of(number.ceil()), number.ceil().to_string());
         }
     }
+
+    #[test]
+    fn a_big_number_cannot_end_its_line_early() {
+        assert_eq!(written(|out| big_number(out, Version::Resp3, b"1\r\n2")), "(1  2\r\n");
+    }
 }

@@ -191,6 +191,20 @@ mod tests {
     use crate::ids::ReplicaId;
 
     #[test]
+    fn only_a_frame_that_short_messages_have_filled_is_followed_by_one_with_room() {
+        for (chunk_bytes, has_room) in [(1 << 10, true), (1 << 20, false)] {
+            let (mut frame, bytes) = (FrameBuilder::default(), &vec![7; chunk_bytes]);
+            let (shard, to, raft) = (ShardId(0), ReplicaId(1), &[]);
+            let chunk = SnapshotChunk { shard, transfer: 0, to, offset: 0, total: 1, raft, bytes };
+            while !frame.is_full() {
+                frame.snapshot_chunk(&chunk);
+            }
+            frame.take_full();
+            assert_eq!(frame.take(Vec::new()).0.capacity() > FRAME_BYTES_MAX, has_room);
+        }
+    }
+
+    #[test]
     fn a_large_turn_leaves_in_several_frames_in_order() {
         let nodes = vec![NodeId(1), NodeId(2)];
         let placement = Placement::new(nodes, 1).expect("a layout");
