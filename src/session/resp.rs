@@ -110,6 +110,9 @@ impl RespState {
         let mut last_command = None;
         let (mut commands, mut refusals) = (0, 0);
         let needed = loop {
+            if self.is_unknown() && connection.replies.buffered_bytes() > UNKNOWN_OWED_BYTES_MAX {
+                connection.close_after_replies();
+            }
             if !connection.wants_input() || context.requests.bytes_len() > BATCH_BYTES_MAX {
                 break 0;
             }
@@ -155,11 +158,6 @@ impl RespState {
                         Executed::Barred => break 0,
                     }
                     commands += 1;
-                    if self.is_unknown()
-                        && connection.replies.buffered_bytes() > UNKNOWN_OWED_BYTES_MAX
-                    {
-                        connection.close_after_replies();
-                    }
                     // A request that takes several steps is used up when its outcome is known.
                     if connection.errand.is_some() {
                         break 0;

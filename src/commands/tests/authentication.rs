@@ -80,8 +80,11 @@ fn strangers_hold_neither_long_requests_nor_unread_answers() {
     let answer = rig.exchange(&request);
     assert!(answer.starts_with(b"-ERR Protocol error: unauthenticated"), "{answer:?}");
     assert!(rig.session.is_closing());
-    let mut rig = guarded(false);
-    rig.feed(&b"GET k\r\n".repeat(10_000));
-    rig.answer();
-    assert!(rig.session.is_closing() && rig.session.unsent_bytes() < 32 << 10);
+    let too_long = format!("*1\r\n$1025\r\n{}\r\n", "x".repeat(1_025));
+    for refused in ["GET k\r\n", &too_long] {
+        let mut rig = guarded(false);
+        rig.feed(refused.repeat(2_000).as_bytes());
+        rig.answer();
+        assert!(rig.session.is_closing() && rig.session.unsent_bytes() < 32 << 10);
+    }
 }
