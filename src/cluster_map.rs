@@ -20,7 +20,7 @@ use std::net::IpAddr;
 use proto::resp::Version;
 use proto::slot::SLOTS;
 use shards::contract::LeaderView;
-use shards::ids::{CoreIndex, NodeId, ShardId, Term};
+use shards::ids::{Address, CoreIndex, NodeId, ShardId, Term};
 use shards::placement::Placement;
 
 use crate::config::Advertise;
@@ -143,6 +143,8 @@ struct ShardEntry {
     /// The leader of the view, or who leads or should lead as far as one can tell without it.
     listed: NodeId,
     ownership: Ownership,
+    /// Whether this core has a replica. To work that out for each read takes divisions.
+    is_held: bool,
 }
 
 /// The map of one core. See the module's description.
@@ -166,11 +168,14 @@ impl ClusterMap {
         assert_eq!(layout.hosts.len(), layout.placement.nodes().len(), "one host per member");
         let cores = vec![layout.cores.max(1); layout.hosts.len()];
         let unlinked_looks = vec![0; layout.hosts.len()];
-        let shards = (0..layout.placement.shards())
+        let ClusterLayout { ref placement, node, core, .. } = layout;
+        let shards = (0..placement.shards())
+            .map(ShardId)
             .map(|shard| ShardEntry {
                 view: LeaderView::default(),
-                listed: layout.placement.replicas(ShardId(shard)).next().unwrap_or(layout.node),
+                listed: placement.replicas(shard).next().unwrap_or(node),
                 ownership: Ownership::Unknown,
+                is_held: placement.is_home(shard, Address { node, core }, layout.cores),
             })
             .collect();
         let descriptions = Default::default();
@@ -310,8 +315,7 @@ impl ClusterMap {
 
     /// Whether this core has a replica of `shard`, whoever leads it.
     pub fn holds(&self, shard: ShardId) -> bool {
-        self.layout.placement.rank(shard, self.layout.node).is_some()
-            && self.home_core(shard, self.layout.node) == self.layout.core
+        self.shards.get(usize::from(shard.0)).is_some_and(|entry| entry.is_held)
     }
 
     /// The leader of `shard` as far as known.

@@ -177,10 +177,7 @@ impl Core {
         let shards = config.placement.shards();
         let own = Address { node: config.node, core: config.core };
         let mut random = SplitMix(config.seed);
-        let is_here = |shard: &ShardId| {
-            config.placement.rank(*shard, config.node).is_some()
-                && config.placement.core(*shard, config.cores) == config.core
-        };
+        let is_here = |shard: &ShardId| config.placement.is_home(*shard, own, config.cores);
         let all = (0..shards).map(ShardId);
         let homes = all
             .clone()

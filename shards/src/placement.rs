@@ -7,7 +7,7 @@
 //!
 //! Nothing here depends on what is up or down.
 
-use crate::ids::{CoreIndex, NodeId, ShardId};
+use crate::ids::{Address, CoreIndex, NodeId, ShardId};
 
 /// Number of hash slots, as in Redis Cluster.
 pub const SLOTS: u16 = 16_384;
@@ -100,6 +100,11 @@ impl Placement {
             (0..self.shards()).filter(|&shard| self.rank(ShardId(shard), *node).is_some()).count()
         };
         self.nodes().iter().map(held).max().unwrap_or(1).max(1) as u64
+    }
+
+    /// Whether `shard` has a replica at `address`, on a node that has `cores` cores.
+    pub fn is_home(&self, shard: ShardId, address: Address, cores: u16) -> bool {
+        self.rank(shard, address.node).is_some() && self.core(shard, cores) == address.core
     }
 
     /// The core that is home to `shard` on any node that has `cores` cores.

@@ -31,13 +31,12 @@ impl Core {
         parcel: &Parcel<'_>,
         outputs: &mut Outputs,
     ) -> bool {
-        if self.config.placement.rank(shard, self.own.node).is_none() {
-            return false;
-        }
-        let home = self.outbox.home(shard, self.own.node);
-        let taken = if home == self.own {
+        let taken = if self.homes.get(usize::from(shard.0)).is_some_and(Option::is_some) {
             self.read_here(shard, read_from, parcel, outputs)
+        } else if self.config.placement.rank(shard, self.own.node).is_none() {
+            None
         } else {
+            let home = self.outbox.home(shard, self.own.node);
             let leader = self.router.view(shard).leader;
             let is_of_use = match read_from {
                 _ if self.siblings.is_silent(home.core) => false,
@@ -68,7 +67,7 @@ impl Core {
                 let replica = self.replica_mut(shard)?;
                 // Behind any write a read would wait here for ticks, and go to the leader then.
                 let (leader, is_late) = (replica.follows()?, replica.is_late());
-                let is_held_up = is_late || self.journal.is_stalled();
+                let is_held_up = is_late || replica.is_installing() || self.journal.is_stalled();
                 if is_held_up || !self.outbox.reaches(self.outbox.home(shard, leader)) {
                     return None;
                 }

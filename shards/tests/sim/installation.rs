@@ -2,19 +2,21 @@
 //!
 //! One shard, which node 1 leads; node 3 is the one that installs. Its store takes a dozen writes.
 
+use history::register::Input;
 use shards::contract::{AdminCommand, Durability, Role};
 use shards::ids::{Address, CoreIndex, Index, NodeId, ShardId};
 
 use crate::laggards::{Load, Play};
 use crate::options::{Disks, MILLI, Options, SECOND};
-use crate::scenarios::{SHARD, Stage, at, quiet};
+use crate::scenarios::{SHARD, Stage, at, quiet, set};
 use crate::world::{Loss, Mail, Seat};
 
 const STORE_MEBIBYTES: u64 = 12;
 
 fn filled() -> Play {
     let disk = Disks { write_max: 4 * MILLI, ..quiet().disk };
-    Play::with(Options { durability: Durability::Fsync, disk, ..quiet() }, STORE_MEBIBYTES)
+    let options = Options { replica_read_share: 1_000, replicas_answer_all: true, ..quiet() };
+    Play::with(Options { durability: Durability::Fsync, disk, ..options }, STORE_MEBIBYTES)
 }
 
 /// Node 3 has been away, and has just taken a snapshot. Returns what it had applied before.
@@ -117,6 +119,19 @@ fn the_log_is_kept_for_a_follower_that_takes_long_to_install() {
     play.write(Load::Rate(0), 2 * SECOND);
     assert!(play.has_caught_up());
     assert_eq!(play.stage.world.checkers.restores, 1);
+}
+
+#[test]
+fn a_follower_that_installs_leaves_reads_to_its_leader_at_once() {
+    let (mut play, _) = installing(Loss::Memory);
+    // Not for so long that the disk is taken to stand still.
+    stall_disk(&mut play, 100 * MILLI);
+    play.stage.ask_anew(1, set("behind the snapshot", None));
+    play.stage.pass(30 * MILLI).expect("no violation");
+    play.stage.ask_anew(3, Input::Get);
+    play.stage.pass(30 * MILLI).expect("no violation");
+    assert!(acknowledged(&play.stage) < applied(&play.stage, 3), "it has installed already");
+    assert!(!play.stage.world.workload.is_waiting());
 }
 
 #[test]
