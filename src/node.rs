@@ -113,6 +113,9 @@ pub fn run_with(
     let cores = config.cores.count();
     let allowed =
         startup::check_host(cores, config.members.len(), config.connections_max as usize)?;
+    if !config.shed_mixed_after.is_zero() {
+        startup::check_receive_buffers(core_loop::RECEIVE_BUFFER_BYTES_MIN);
+    }
     // Held until the cores have ended, and with them whatever touches the directory.
     let data = match (config.durability, &config.data_dir) {
         (Durability::Fsync, Some(path)) => Some(open_data_directory(path)?),

@@ -175,6 +175,26 @@ fn allow_connections(
     Ok(Allowance { connections: connections.min(room) })
 }
 
+/// Warns if no socket may grow to the `needed_bytes` in which the queue of an overload shows.
+pub fn check_receive_buffers(needed_bytes: u64) {
+    let setting = std::fs::read_to_string("/proc/sys/net/ipv4/tcp_rmem").unwrap_or_default();
+    if let Some(allowed) = receive_buffer_bytes_max(&setting)
+        && allowed < needed_bytes
+    {
+        tracing::warn!(
+            allowed,
+            needed = needed_bytes,
+            "an overload may queue in the clients instead of being refused: \
+             raise the last figure of net.ipv4.tcp_rmem with sysctl"
+        );
+    }
+}
+
+/// The setting names the least, the first and the largest size.
+fn receive_buffer_bytes_max(tcp_rmem: &str) -> Option<u64> {
+    tcp_rmem.split_ascii_whitespace().nth(2)?.parse().ok()
+}
+
 /// Eight bytes of the kernel's randomness.
 ///
 /// # Errors

@@ -102,6 +102,7 @@ use refusal::{REFUSALS_MAX, turn_away};
 use rest::Rest;
 use shares::Shares;
 use shedding::Laggards;
+pub use shedding::RECEIVE_BUFFER_BYTES_MIN;
 use state::State;
 use table::{ConnectionId, Table};
 use turn::FollowUps;

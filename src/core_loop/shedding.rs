@@ -24,6 +24,8 @@ use super::sojourn::{Sojourn, Unread};
 /// Room on the socket of a connection that is shed, or may have to be. With less its queue stands
 /// in the client, where it has no age, and it seems to have caught up after each receive.
 pub const SHED_SOCKET_BYTES: libc::c_int = 2 << 20;
+/// What the system has to allow a socket for that: Linux makes room for half of it at most.
+pub const RECEIVE_BUFFER_BYTES_MIN: u64 = 2 * SHED_SOCKET_BYTES as u64;
 /// A socket that was not made larger may be full with so many bytes: Linux lets a new one take
 /// about twice as many.
 pub const FILLING_BYTES_MIN: usize = 32 << 10;

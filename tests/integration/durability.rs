@@ -294,6 +294,25 @@ fn a_node_warns_of_memory_that_is_too_small_for_a_full_cache() {
 }
 
 #[test]
+fn a_node_warns_of_sockets_that_are_too_small_for_an_overload_to_show() {
+    let Some(mut cluster) = Cluster::start_apart(Shape { nodes: 1, ..Shape::default() }) else {
+        return;
+    };
+    assert!(cluster.terminate(1, Duration::from_secs(15)));
+    for bytes in [4 << 20, (4 << 20) - 1] {
+        let mut setting = std::process::Command::new("sh");
+        setting.args(["-c", &format!("echo 4096 131072 {bytes} > /proc/sys/net/ipv4/tcp_rmem")]);
+        cluster.hosts().place(1, &mut setting);
+        assert!(setting.status().expect("a shell").success());
+        cluster.start_node(1);
+        cluster.wait_until_ready();
+        assert!(cluster.terminate(1, Duration::from_secs(15)));
+        let log = std::fs::read_to_string(cluster.log_path(1)).expect("a log");
+        assert_eq!(log.contains(&format!("\"allowed\":{bytes}")), bytes < 4 << 20, "{log}");
+    }
+}
+
+#[test]
 fn a_node_warns_where_values_have_to_be_so_short_that_collections_cannot_grow() {
     for (limit, can_grow) in [("1KiB", false), ("8KiB", true)] {
         let extra = vec![format!("--value-bytes-max={limit}")];
