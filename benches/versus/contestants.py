@@ -60,6 +60,8 @@ class Servers:
         self.are_apart = False
         # Whether all work for the load so far is done.
         self.is_settled = lambda: True
+        # How often they have begun to write their logs anew, which is what redis-server does.
+        self.rewrites = lambda: 0
 
     def __enter__(self):
         return self
@@ -231,7 +233,14 @@ def redis(replicas=0, settings=("--appendonly", "no")):
                 host, REDIS_PORT, "INFO replication"))
         servers.addresses = [f"{primary}:{REDIS_PORT}"]
         servers.is_settled = lambda: have_caught_up(hosts)
+        servers.rewrites = lambda: sum(map(rewrites_of, hosts))
         yield servers
+
+
+def rewrites_of(host):
+    """How often this redis-server has begun to rewrite its log; zero before version 7."""
+    told = re.search(r"aof_rewrites:(\d+)", ask(host, REDIS_PORT, "INFO persistence"))
+    return int(told[1]) if told else 0
 
 
 def have_caught_up(hosts):

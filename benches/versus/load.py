@@ -22,8 +22,9 @@ TURN_WARM_UP_SECONDS = 0.25
 # Contestants are compared by reads that find their keys.
 HIT_RATIO_MIN = 0.99
 # A new log is still being laid out, and never shortened. So long it is written as fast as it can be
-# before the turns.
-AGEING_SECONDS = 3
+# before the turns, by round. Were that always the same, redis-server would come to the rewrite of
+# its log in the same turn of each, or in none.
+AGEING_SECONDS = [3, 4, 5, 6, 7]
 # Keys that are written to a full cache, for each that it has room for.
 KEYS_PER_ROOM = 10
 
@@ -77,7 +78,7 @@ def measure_filled(servers, options, *flags, warm_up_seconds=WARM_UP_SECONDS):
     """Figures of servers that run and hold all keys."""
     report_file = os.path.join(servers.directory, "report.json")
     before, disk_bytes_before = servers.cpu_seconds(), servers.disk_bytes()
-    ticks_before = machine_ticks()
+    ticks_before, rewrites_before = machine_ticks(), servers.rewrites()
     generate(servers, options, *flags, "--duration", f"{options.seconds}s",
              "--warmup", f"{warm_up_seconds}s", "--json", report_file)
     ended = time.monotonic()
@@ -91,7 +92,8 @@ def measure_filled(servers, options, *flags, warm_up_seconds=WARM_UP_SECONDS):
     if result["hit_ratio"] is not None and result["hit_ratio"] < HIT_RATIO_MIN:
         raise RuntimeError(f"only {result['hit_ratio']:.0%} of the reads found a value, and misses "
                            "cost less: give fewer --keys or --value-bytes")
-    return {**result, "stolen_share": stolen / max(1, ticks), "settle_seconds": settle_seconds}
+    return {**result, "stolen_share": stolen / max(1, ticks), "settle_seconds": settle_seconds,
+            "has_rewritten": servers.rewrites() > rewrites_before}
 
 
 def machine_ticks():
@@ -141,13 +143,14 @@ def alternate(label, names, starts, options, *flags):
     results = {name: [] for name in names}
     for round_number in range(1, options.rounds + 1):
         with contextlib.ExitStack() as running:
+            ageing_seconds = AGEING_SECONDS[(round_number - 1) % len(AGEING_SECONDS)]
             starting = names if round_number % 2 else names[::-1]
             servers = {name: running.enter_context(starts[name]()) for name in starting}
             for name in starting:
                 fill(servers[name], options)
                 if "fsync" in label:
                     generate(servers[name], options, "--reads", "0", "--pipeline", "64",
-                             "--duration", f"{AGEING_SECONDS}s")
+                             "--duration", f"{ageing_seconds}s")
                 generate(servers[name], options, *flags, "--duration", f"{WARM_UP_SECONDS}s")
                 servers[name].settle()
             for turn in range(1, options.turns + 1):

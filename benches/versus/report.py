@@ -30,6 +30,7 @@ def summarize(operation, results, **more):
                 [result[name] for result in turns])
         row["errors"] = sum(result["errors"] for result in turns)
         row["bounded_turns"] = sum(result["loadgen_is_bottleneck"] for result in turns)
+        row["rewriting_turns"] = sum(result["has_rewritten"] for result in turns)
         row["turns"] = turns
         rows.append(row)
     for row in rows:
@@ -85,7 +86,7 @@ def operations_table(rows):
     columns = ["operation", "pipeline", "contestant", "ops/s (median)", "spread", "ratio", "p99 ms",
                "server CPU µs/op", "CPU ratio", "CPU over echo", "busiest server CPU µs/op",
                "disk bytes/op", "loadgen CPU µs/op", "loadgen at its limit", "work left s",
-               "stolen %", "errors"]
+               "log rewritten", "stolen %", "errors"]
     return table(columns, [[
         row["operation"], str(row["pipeline"]), row["contestant"], f"{row['throughput']:,.0f}",
         f"{row['throughput_low']:,.0f} – {row['throughput_high']:,.0f}", ratio(row, "ratio"),
@@ -93,8 +94,8 @@ def operations_table(rows):
         ratio(row, "server_cpu_over_echo") if "server_cpu_over_echo" in row else "–",
         decimal(row["busiest_server_cpu_us"]), f"{row['disk_bytes']:,.0f}",
         decimal(row["loadgen_cpu_us"]), f"{row['bounded_turns']} of {len(row['turns'])}",
-        decimal(row["settle_seconds"]), decimal(row["stolen_share"], 0.01),
-        str(row["errors"])] for row in rows])
+        decimal(row["settle_seconds"]), f"{row['rewriting_turns']} of {len(row['turns'])}",
+        decimal(row["stolen_share"], 0.01), str(row["errors"])] for row in rows])
 
 
 def quantile(row, name):
