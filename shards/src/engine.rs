@@ -697,6 +697,7 @@ impl Core {
         {
             frame.draining();
         }
+        self.announce_to_linked(to);
         self.router.stir_all();
     }
 
@@ -920,6 +921,21 @@ impl Core {
         self.outbox.for_each_sibling(|frame| frame.leaders(std::iter::once((shard, view))));
         if leads {
             self.announce(shard, view);
+        }
+    }
+
+    /// Tells a core that can be reached again of the shards that are led here, and of which it
+    /// [is told](Self::announce). Its requests would wait for up to a second otherwise.
+    fn announce_to_linked(&mut self, to: Address) {
+        for place in 0..self.inhabited.len() {
+            let shard = self.inhabited[place];
+            if self.leads(shard)
+                && self.config.placement.rank(shard, to.node).is_none()
+                && self.outbox.home(shard, to.node) == to
+                && let Some(frame) = self.outbox.frame(to, Lane::Turn)
+            {
+                frame.leaders(std::iter::once((shard, self.router.view(shard))));
+            }
         }
     }
 
