@@ -7,7 +7,6 @@ use shards::contract::{AdminCommand, ReadMode};
 
 use crate::laggards::{Load, MEBIBYTE, Outcome, Play};
 use crate::options::{MILLI, Options, SECOND};
-use crate::run::run;
 use crate::scenarios::{at, quiet};
 use crate::world::Mail;
 
@@ -106,9 +105,5 @@ fn a_leader_that_stops_prefers_a_successor_that_is_not_late_and_else_takes_one_t
 
 #[test]
 fn cores_that_are_swamped_by_next_to_nothing_keep_all_promises() {
-    let (first, count) = crate::seeds(100);
-    for seed in first..first + count {
-        let options = Options { arrears_bytes_min: 0, ..Options::draw(seed) };
-        run(options, false).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-    }
+    crate::sweep(100, |seed| Options { arrears_bytes_min: 0, ..Options::draw(seed) });
 }

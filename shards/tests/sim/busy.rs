@@ -5,7 +5,6 @@
 //! come within one second, so that there are no more requests than can be judged.
 
 use crate::options::{Faults, MILLI, Options, SECOND};
-use crate::run::run;
 
 /// What `seed` plays when its clients are busy.
 fn busy(seed: u64) -> Options {
@@ -33,12 +32,5 @@ fn busy(seed: u64) -> Options {
 
 #[test]
 fn requests_that_follow_each_other_closely_keep_all_promises() {
-    let (first, count) = crate::seeds(200);
-    let mut undecided_seeds = 0;
-    for seed in first..first + count {
-        let report = run(busy(seed), false).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-        undecided_seeds += u64::from(report.undecided > 0);
-    }
-    println!("{undecided_seeds} of {count} seeds have a key that could not be judged");
-    assert!(undecided_seeds <= 1 + count / 50, "too many histories cannot be judged");
+    crate::sweep(200, busy);
 }

@@ -1,7 +1,7 @@
 //! Followers that ticks pass by: they are there, and nobody can tell.
 
 use crate::options::{MILLI, Options, SECOND};
-use crate::run::run;
+use crate::run::run_leniently;
 use crate::scenarios::{SHARD, Stage, at, quiet, set};
 use crate::seeds;
 
@@ -34,7 +34,8 @@ fn cores_put_out_the_same_bytes_whether_ticks_pass_calm_followers_by_or_not() {
         let think_time = drawn.think_time * [1, 10, 50][seed as usize % 3];
         let play = |calm_ticks_max| {
             let options = Options { think_time, calm_ticks_max, ..drawn.clone() };
-            run(options, false).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"))
+            run_leniently(options, false)
+                .unwrap_or_else(|violation| panic!("seed {seed}: {violation}"))
         };
         play(drawn.calm_ticks_max) != play(0)
     };

@@ -12,7 +12,7 @@ use shards::contract::{AdminCommand, Durability, Health, ReadMode, Role};
 use shards::ids::{Address, NodeId, ShardId};
 
 use crate::options::{Faults, MILLI, Options, SECOND};
-use crate::run::{Report, run};
+use crate::run::{Report, run_leniently};
 use crate::scenarios::{SHARD, Stage, at, quiet, set};
 use crate::world::{Loss, World};
 
@@ -484,7 +484,7 @@ fn play(seed: u64, is_verbose: bool) -> Result<Report, String> {
     // they wait for it to have stopped.
     let has_disks = options.durability == Durability::Fsync;
     let drain_every = if has_disks { options.faults.drain_every } else { 0 };
-    run(
+    run_leniently(
         Options {
             cores: if options.cores.len() == 1 { vec![1; 3] } else { options.cores.clone() },
             scrub_bytes_per_second: SCRUB_EVERYTHING,
@@ -507,10 +507,13 @@ const FAILED_ONCE: [u64; 5] = [46, 78, 215, 278, 20_037];
 fn damaged_memory_is_found_and_rebuilt_under_every_fault() {
     let (first, count) = crate::seeds(150);
     let mut given_up = 0;
-    let mut failures = Vec::new();
+    let (mut failures, mut undecided) = (Vec::new(), Vec::new());
     for seed in FAILED_ONCE.into_iter().chain(first..first + count) {
         match play(seed, false) {
-            Ok(report) => given_up += report.given_up,
+            Ok(report) => {
+                given_up += report.given_up;
+                undecided.extend((report.undecided > 0).then_some(seed));
+            }
             Err(violation) => {
                 println!("seed {seed}: {violation}");
                 failures.push(seed);
@@ -520,6 +523,7 @@ fn damaged_memory_is_found_and_rebuilt_under_every_fault() {
     println!("{count} seeds from {first}: {given_up} replicas were rebuilt");
     assert!(failures.is_empty(), "violations under the seeds {failures:?}");
     assert!(given_up > count, "{given_up} replicas were rebuilt");
+    crate::few_are_undecided(&undecided, count);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use shards::contract::{Durability, ReadMode};
 use shards::defect::{Defect, activate};
 
 use crate::options::{Faults, Keys, MILLI, Options, SECOND};
-use crate::run::run;
+use crate::run::run_leniently;
 use crate::scenarios::{self, Scenario};
 use crate::{backlog, leases, read_order};
 
@@ -165,7 +165,7 @@ impl Play {
     fn play(self, place: u64) -> Result<(), String> {
         let played = catch_unwind(AssertUnwindSafe(|| match self {
             Play::Scenario(scenario) => (scenario.play)(place).map(|_| ()),
-            Play::Seeds(bias) => run(bias(Options::draw(1 + place)), false).map(|_| ()),
+            Play::Seeds(bias) => run_leniently(bias(Options::draw(1 + place)), false).map(|_| ()),
         }));
         played.unwrap_or_else(|panic| Err(format!("panic: {}", crate::panic_text(&*panic))))
     }

@@ -49,7 +49,7 @@ mod world;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use options::{Faults, Keys, MILLI, Options, SECOND};
-use run::{Report, run};
+use run::{Report, all_decided, run, run_leniently};
 
 /// Seeds played where nobody says how many: as many as take about a minute on one core.
 const SEEDS: u64 = 600;
@@ -79,7 +79,7 @@ fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
 /// Plays a seed; a panic of the engine counts as a violation.
 fn play(seed: u64, is_verbose: bool) -> Result<Report, String> {
     let options = Options::draw(seed);
-    let played = catch_unwind(AssertUnwindSafe(|| run(options, is_verbose)));
+    let played = catch_unwind(AssertUnwindSafe(|| run_leniently(options, is_verbose)));
     let result = played.unwrap_or_else(|panic| Err(format!("panic: {}", panic_text(&*panic))));
     result.map_err(|violation| {
         format!(
@@ -88,6 +88,22 @@ fn play(seed: u64, is_verbose: bool) -> Result<Report, String> {
             Options::draw(seed)
         )
     })
+}
+
+/// Among `count` seeds, one in some thousands has a key that cannot be judged.
+fn few_are_undecided(seeds: &[u64], count: u64) {
+    println!("of {count} seeds, these have a key that could not be judged: {seeds:?}");
+    assert!(seeds.len() as u64 <= 1 + count / 500, "too many histories cannot be judged");
+}
+
+/// Plays what `options` makes of `count` seeds, or of those that the environment names.
+fn sweep(count: u64, options: impl Fn(u64) -> Options) {
+    let (first, count) = seeds(count);
+    let is_undecided = |&seed: &u64| {
+        let played = run_leniently(options(seed), false);
+        played.unwrap_or_else(|error| panic!("seed {seed}: {error}")).undecided > 0
+    };
+    few_are_undecided(&(first..first + count).filter(is_undecided).collect::<Vec<_>>(), count);
 }
 
 /// What all seeds of a run came to.
@@ -107,11 +123,11 @@ struct Total {
     deaths_in_moves: u64,
     released_segments: u64,
     /// Seeds with a key that had too many unknown outcomes to be judged.
-    undecided_seeds: u64,
+    undecided_seeds: Vec<u64>,
 }
 
 impl Total {
-    fn add(&mut self, report: &Report) {
+    fn add(&mut self, seed: u64, report: &Report) {
         self.requests += report.requests as u64;
         self.follower_reads += report.follower_reads;
         self.turns += report.turns;
@@ -125,7 +141,7 @@ impl Total {
         self.moves += report.moves.0;
         self.deaths_in_moves += report.moves.1;
         self.released_segments += report.released_segments;
-        self.undecided_seeds += u64::from(report.undecided > 0);
+        self.undecided_seeds.extend((report.undecided > 0).then_some(seed));
     }
 }
 
@@ -138,7 +154,7 @@ fn seeds_without_violation() {
     let mut total = Total::default();
     for seed in first..first + count {
         match play(seed, false) {
-            Ok(report) => total.add(&report),
+            Ok(report) => total.add(seed, &report),
             Err(failure) => {
                 println!("{failure}");
                 failures.push(seed);
@@ -150,9 +166,8 @@ fn seeds_without_violation() {
         "{count} seeds from {first} in {seconds:.1} s ({:.0} seeds per minute): {total:?}",
         count as f64 * 60.0 / seconds
     );
-    let undecided = total.undecided_seeds;
-    assert!(undecided <= 1 + count / 50, "too many histories cannot be judged");
     assert!(failures.is_empty(), "violations under the seeds {failures:?}");
+    few_are_undecided(&total.undecided_seeds, count);
 }
 
 #[test]
@@ -160,9 +175,8 @@ fn seeds_that_failed_once_stay_good() {
     for line in FAILED_ONCE.lines().filter(|line| !line.starts_with('#')) {
         let Some(seed) = line.split_whitespace().next() else { continue };
         let seed = seed.parse().expect("a line starts with its seed");
-        if let Err(failure) = play(seed, false) {
-            panic!("{failure}");
-        }
+        let report = play(seed, false).unwrap_or_else(|failure| panic!("{failure}"));
+        assert_eq!(all_decided(report.undecided), Ok(()), "seed {seed}");
     }
 }
 

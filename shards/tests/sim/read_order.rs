@@ -8,7 +8,6 @@ use shards::contract::ReadMode;
 use shards::request::RequestBatch;
 
 use crate::options::{Faults, Keys, MICRO, MILLI, Options, SECOND};
-use crate::run::run;
 use crate::scenarios::{SHARD, Scenario, Stage, at, quiet, set};
 use crate::transactions;
 use crate::world::Mail;
@@ -153,11 +152,10 @@ fn a_read_does_not_overtake_one_of_several_keys_that_has_found_another_due() {
 /// The usual seeds ask too seldom for one read to be under way when the next comes.
 #[test]
 fn reads_that_follow_each_other_closely_keep_their_order_under_faults() {
-    let (first, count) = crate::seeds(60);
-    for seed in first..first + count {
+    crate::sweep(60, |seed| {
         let drawn = Options::draw(seed);
         let faults = Faults { transfer_every: 200 * MILLI, cut_every: 200 * MILLI, ..drawn.faults };
-        let options = Options {
+        Options {
             shards: 1,
             shard_bytes_max: 4 << 20,
             keys: Keys::Expiring,
@@ -173,7 +171,6 @@ fn reads_that_follow_each_other_closely_keep_their_order_under_faults() {
             faults: Faults { limit_every: 0, ..faults },
             faults_last: SECOND,
             ..drawn
-        };
-        run(options, false).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-    }
+        }
+    });
 }

@@ -70,8 +70,22 @@ pub struct Report {
     pub answers: std::collections::BTreeMap<u8, u64>,
 }
 
-/// Plays `options`; `Err` says what was violated.
+/// Plays `options`; `Err` says what was violated, or that a history could not be judged.
 pub fn run(options: Options, is_verbose: bool) -> Result<Report, String> {
+    let report = run_leniently(options, is_verbose)?;
+    all_decided(report.undecided).map(|()| report)
+}
+
+/// A history that could not be judged may hide what a test is looking for.
+pub fn all_decided(undecided: u64) -> Result<(), String> {
+    match undecided {
+        0 => Ok(()),
+        _ => Err(format!("{undecided} keys have too many unknown outcomes to be judged")),
+    }
+}
+
+/// Plays `options`; `Err` says what was violated. The caller sees to [`Report::undecided`].
+pub fn run_leniently(options: Options, is_verbose: bool) -> Result<Report, String> {
     let mut world = World::new(options, is_verbose);
     world.run_until(world.options.faults_last)?;
     world.heal();
@@ -85,15 +99,10 @@ pub fn run(options: Options, is_verbose: bool) -> Result<Report, String> {
     wait_for_balance(&mut world)?;
     let balanced_after = world.now - healed_at;
     world.workload.stop();
-    wait(&mut world, 3 * SECOND, "everybody is answered", |world| {
-        if world.workload.is_waiting() { Err("somebody waits".into()) } else { Ok(()) }
-    })?;
+    wait(&mut world, 3 * SECOND, "everybody is answered", nobody_waits)?;
     wait(&mut world, EQUAL_WITHIN, "all replicas are equal", equality)?;
     wait(&mut world, RESTS_WITHIN, "nobody holds anything", rest)?;
-    world.read_everything();
-    wait(&mut world, SECOND, "everything is read", |world| {
-        if world.workload.is_waiting() { Err("somebody waits".into()) } else { Ok(()) }
-    })?;
+    read_everything(&mut world)?;
     let undecided = world.workload.judge(world.options.keys)?;
     let statuses = world.living().into_iter().flat_map(|at| {
         let seat = world.seat(at);
@@ -152,6 +161,24 @@ fn wait(
             Err(_) => world.run_until(world.now + LOOK_EVERY)?,
         }
     }
+}
+
+/// Reads every key through every node. Only an answer shows that nothing was lost, so none may be
+/// refused; that is why shards are read one after the other, within the smallest limits.
+fn read_everything(world: &mut World) -> Result<(), String> {
+    let first = world.workload.len();
+    for shard in (0..world.placement.shards()).map(ShardId) {
+        world.read_shard(shard);
+        wait(world, SECOND, "everything is read", nobody_waits)?;
+    }
+    match world.workload.first_without_outcome(first) {
+        Some(read) => Err(format!("a cluster at rest refuses {read}")),
+        None => Ok(()),
+    }
+}
+
+fn nobody_waits(world: &World) -> Result<(), String> {
+    if world.workload.is_waiting() { Err("somebody waits".into()) } else { Ok(()) }
 }
 
 /// A core whose log is always being written to a slow disk is slower than one that writes now and

@@ -170,7 +170,7 @@ impl Stage {
         if self.world.workload.is_waiting() {
             return Err("somebody was never answered".into());
         }
-        self.world.workload.judge(Keys::Expiring).map(|_| ())
+        self.world.workload.judge(Keys::Expiring).and_then(crate::run::all_decided)
     }
 }
 

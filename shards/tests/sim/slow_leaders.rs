@@ -8,7 +8,6 @@ use shards::ids::{NodeId, ShardId};
 
 use crate::laggards::{Load, Play};
 use crate::options::{MILLI, Options, SECOND};
-use crate::run::run;
 use crate::scenarios::{at, quiet};
 use crate::world::Mail;
 
@@ -176,9 +175,5 @@ fn without_a_limit_a_slow_node_gets_its_shard_and_keeps_it() {
 
 #[test]
 fn leaders_that_give_way_for_next_to_nothing_keep_all_promises() {
-    let (first, count) = crate::seeds(100);
-    for seed in first..first + count {
-        let options = Options { leader_delay_max: 1, ..Options::draw(seed) };
-        run(options, false).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-    }
+    crate::sweep(100, |seed| Options { leader_delay_max: 1, ..Options::draw(seed) });
 }

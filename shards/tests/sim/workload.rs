@@ -28,8 +28,8 @@ use crate::world::{Mail, TICK_NS, World};
 const DEADLINE_SLACK_NS: u64 = 2 * TICK_NS + 50 * MILLI;
 /// Steps the search may take for one key.
 const SEARCH_STEPS: u64 = 800_000;
-/// With so many requests of unknown outcome on a key, a search that gives up is no violation. How
-/// often that happens is bounded by `seeds_without_violation`.
+/// With so many requests of unknown outcome on a key, a search that gives up is no violation, and
+/// no success either: the key is undecided.
 const UNDECIDABLE_FROM: usize = 15;
 /// Requests a pipelining client has under way at most.
 const PIPELINE_MAX: usize = 24;
@@ -168,6 +168,14 @@ impl Workload {
     /// Requests recorded.
     pub fn len(&self) -> usize {
         self.records.len()
+    }
+
+    /// The first of the requests from number `first` on that has no outcome, as a text.
+    pub fn first_without_outcome(&self, first: usize) -> Option<String> {
+        let mut records = self.records[first..].iter();
+        let Record { shard, key, operation, .. } =
+            records.find(|record| record.operation.outcome == Outcome::Unknown)?;
+        Some(format!("key {key} of shard {shard}: {}", line(operation)))
     }
 
     /// Whether the client in this place waits for an answer.
@@ -388,16 +396,14 @@ impl World {
         }
     }
 
-    /// Reads every key through a client of every node.
-    pub fn read_everything(&mut self) {
+    /// Reads every key of `shard` through a client of every node.
+    pub fn read_shard(&mut self, shard: ShardId) {
         let living = self.living();
         for at in living.into_iter().filter(|at| at.core.0 == 0) {
             let place = self.add_client(at);
             let mut batch = RequestBatch::default();
-            for shard in (0..self.placement.shards()).map(ShardId) {
-                for key in 0..self.options.keys_per_shard {
-                    self.request(place, shard, key, Input::Get, &mut batch);
-                }
+            for key in 0..self.options.keys_per_shard {
+                self.request(place, shard, key, Input::Get, &mut batch);
             }
             self.mail(at, None, Mail::Requests(batch));
         }
@@ -719,6 +725,10 @@ impl World {
                 }
                 client.versions.insert((pending.shard, record.key), reply.version.0);
             }
+            (Class::Done, None) if !can_be_refused_as(&record.operation.input, reply.status) => {
+                let asked = line(&record.operation);
+                self.checkers.violation(format!("{at} answers {:?} to {asked}", reply.status));
+            }
             (Class::Done, None) | (Class::NotDone, _) => record.is_left_out = true,
             (Class::Unknown, _) => {}
         }
@@ -793,6 +803,12 @@ pub fn operation_of(input: &Input) -> Operation<'_> {
             Operation::Delete { version: Version(0), return_old: *return_old }
         }
     }
+}
+
+/// Whether `status`, which the model does not know, can be the answer to `input`. All values here
+/// are strings, all arguments make sense, and all sums are small.
+fn can_be_refused_as(input: &Input, status: Status) -> bool {
+    status == Status::TooLarge && !matches!(input, Input::Get | Input::Delete { .. })
 }
 
 /// The status in the terms of the model; `None` for what was done and has no effect by its nature.
