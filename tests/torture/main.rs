@@ -12,7 +12,7 @@
 //! processes and threads are not deterministic. So a failure prints everything there is to know
 //! about it and keeps the nodes' logs.
 //!
-//! - `CORACLE_TORTURE_SECONDS`: how long faults happen, per run.
+//! - `CORACLE_TORTURE_SECONDS`: how long faults happen by chance, per run.
 //! - `CORACLE_TORTURE_SEED`: what they are drawn from; `random` draws the seed from the clock.
 //! - `CORACLE_TORTURE_DURABILITY`: `memory` or `fsync`, where only one of them is wanted.
 //! - `CORACLE_TORTURE_FAULT`: a [`schedule::Kind`], where only episodes with it are wanted.
@@ -48,12 +48,13 @@ use serde_json::Value;
 use clients::Directory;
 use cluster::{ANY_CORE_PORT, Cluster, Durability, Shape, pause};
 use keeper::{Findings, Keeper};
-use nemesis::Nemesis;
+use nemesis::{Excuses, Nemesis};
 use record::Record;
 use schedule::Schedule;
 
 const NODES: u16 = 3;
-/// Seconds of faults where nobody says otherwise: enough for each frequent kind of fault to happen.
+/// Seconds of faults where nobody says otherwise. Those that a run is about follow, if they were
+/// not among them.
 const SECONDS: u64 = 15;
 /// The seed where nobody says otherwise.
 const SEED: u64 = 1;
@@ -178,12 +179,28 @@ fn torture(
         keeper.finish();
     }
     report(&record, &nemesis, &keeper.findings);
+    let excuses = nemesis.excuses;
     println!("slow cores gave way {} times", cluster.logged("too slow to lead").len());
     if !record.has_failed() {
         check_end(cluster, &record);
     }
     cluster.logged("panicked at").into_iter().for_each(|panic| record.fail(panic));
+    check_errors(cluster, &record, &excuses);
     record.failures()
+}
+
+/// Nodes mend what they find wrong: a replica that differs is filled anew, and so is a core whose
+/// log is not sound. Clients seldom notice, and at the end all agree. So each error in a log must
+/// be one that a fault of that node explains.
+fn check_errors(cluster: &Cluster, record: &Record, excuses: &Excuses) {
+    for line in cluster.logged(r#""level":"ERROR""#) {
+        let explains = |(node, text): &(u16, &str)| {
+            line.starts_with(&format!("node {node}:")) && line.contains(text)
+        };
+        if !excuses.iter().any(explains) {
+            record.fail(format!("no fault explains the error of {line}"));
+        }
+    }
 }
 
 fn check_end(cluster: &mut Cluster, record: &Record) {

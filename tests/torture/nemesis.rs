@@ -20,12 +20,17 @@ const LOOK_PERIOD: Duration = Duration::from_millis(50);
 /// Sets of nodes as bits.
 type Nodes = u16;
 
+/// The errors that faults explain: which node may log one, and a part of its text.
+pub type Excuses = BTreeSet<(u16, &'static str)>;
+
 /// Applies faults to a cluster.
 pub struct Nemesis<'a> {
     cluster: &'a mut Cluster,
     record: &'a Record,
     /// How often each kind of fault happened.
     pub counts: BTreeMap<Kind, u64>,
+    /// What nodes have had reason to complain of.
+    pub excuses: Excuses,
     rules: BTreeMap<(u16, u16), Rule>,
     /// Nodes that lost their memory and are not known to be whole again.
     recovering: BTreeSet<u16>,
@@ -43,6 +48,7 @@ impl<'a> Nemesis<'a> {
             cluster,
             record,
             counts: BTreeMap::new(),
+            excuses: Excuses::new(),
             rules: BTreeMap::new(),
             recovering: BTreeSet::new(),
             full: None,
@@ -55,11 +61,13 @@ impl<'a> Nemesis<'a> {
         println!("{:>9.3} {text}", self.record.now() as f64 / 1e9);
     }
 
-    /// Plays episodes until the time is over or something went wrong; then all is healed.
+    /// Plays episodes until the time is over, and then those that the schedule still owes, unless
+    /// something went wrong. Then all is healed.
     pub fn run(&mut self, schedule: &mut Schedule, until: Instant) {
         self.note_faults();
-        while Instant::now() < until && !self.record.has_failed() {
-            let episode = schedule.next();
+        while !self.record.has_failed() {
+            let next = if Instant::now() < until { Some(schedule.next()) } else { schedule.owed() };
+            let Some(episode) = next else { break };
             let is_rolling = episode.kinds.contains(&Kind::RollingRestart);
             if (episode.loses.is_some() || is_rolling) && !self.wait_until_whole() {
                 break;
@@ -124,6 +132,7 @@ impl<'a> Nemesis<'a> {
             Step::Damage(node, way, salt) => self.damage(node, way, salt),
             Step::Fill(node) => {
                 self.full = Some(node);
+                self.excuses.insert((node, "no room on the disk"));
                 let filled = small_disk::fill(&self.cluster.data_directory(node));
                 self.expect("filling a disk", filled);
             }
@@ -195,6 +204,7 @@ impl<'a> Nemesis<'a> {
             return;
         }
         self.recovering.insert(node);
+        self.excuses.insert((node, "is damaged and was set aside"));
         match damage::damage(&self.cluster.data_directory(node), way, salt) {
             Ok(Some(text)) => self.say(&format!("    {text}")),
             Ok(None) => self.record.fail(format!("node {node} has nothing on disk")),

@@ -5,9 +5,10 @@
 //! the node before it stops, while it is stopped (they wait in its sockets) and after it woke, on
 //! any-core ports and core ports, with and without READONLY. In every second trial the node is cut
 //! off from the others as well, until some time after it woke: then nobody tells it that it leads
-//! no more, and only its own clock can.
+//! no more, and only its own clock can. Such a trial lasts until the others have written every
+//! counter and the node has been asked for each, since no read could be stale before.
 
-use std::io::{ErrorKind, Write as _};
+use std::io::Write as _;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -40,6 +41,29 @@ fn key(number: usize) -> String {
 
 /// The sums that were acknowledged.
 type Sums = Arc<Vec<AtomicU64>>;
+
+/// What happens to a node beside its stop.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Trouble {
+    Nothing,
+    /// It is cut off, and may wake while it still leads.
+    CutOff,
+    /// It is cut off, and wakes only when others have written in its place.
+    Replaced,
+}
+
+/// Waits until a write to each counter that was sent from now on has been acknowledged. The first
+/// that is acknowledged may be an earlier one.
+fn await_writes(sums: &Sums) {
+    let began = Instant::now();
+    for _ in 0..2 {
+        let before: Vec<u64> = sums.iter().map(|sum| sum.load(Ordering::SeqCst)).collect();
+        while sums.iter().zip(&before).any(|(sum, before)| sum.load(Ordering::SeqCst) == *before) {
+            assert!(began.elapsed() < LEADING_DEADLINE, "two nodes do not write without the third");
+            pause(WRITE_PERIOD);
+        }
+    }
+}
 
 /// Increments one counter until told to stop, through one node after the other.
 fn writer(
@@ -103,13 +127,9 @@ impl Reader {
         let mut resp = Resp::over(self.stream);
         let mut values = 0;
         for (place, (number, floor)) in self.sent.into_iter().enumerate() {
-            let reply = match resp.receive() {
-                Ok(reply) => reply,
-                // A node that was away for long may find its connections given up.
-                Err(error) if error.kind() == ErrorKind::UnexpectedEof => break,
-                Err(error) if error.kind() == ErrorKind::ConnectionReset => break,
-                Err(error) => panic!("{}: no answer to read {place}: {error}", self.label),
-            };
+            let reply = resp.receive().unwrap_or_else(|error| {
+                panic!("{}: no answer to read {place}: {error}", self.label)
+            });
             let found: u64 = match &reply {
                 Value::Bulk(bytes) => {
                     String::from_utf8_lossy(bytes).parse().expect("a counter is a number")
@@ -142,7 +162,7 @@ fn trial(
     cluster: &mut Cluster,
     victim: u16,
     duration: Duration,
-    is_cut_off: bool,
+    trouble: Trouble,
     sums: &Sums,
 ) -> (usize, usize) {
     let (any_core, core) =
@@ -154,7 +174,7 @@ fn trial(
             Reader::open("core port", core, true),
         ]
     };
-    let mut readers = open();
+    let (mut readers, unused) = (open(), open());
     let read_for = |readers: &mut Vec<Reader>, duration: Duration| {
         let until = Instant::now() + duration;
         let mut number = 0;
@@ -167,9 +187,14 @@ fn trial(
         }
         number
     };
+    let read_all = |readers: &mut Vec<Reader>| {
+        for reader in readers {
+            (0..KEYS).for_each(|number| reader.send(number, sums));
+        }
+    };
     let cut = |cluster: &Cluster, rule: Rule| {
         for (from, to) in pairs(cluster.shape.nodes) {
-            if is_cut_off && (from == victim || to == victim) {
+            if trouble != Trouble::Nothing && (from == victim || to == victim) {
                 cluster.proxy.set(from, to, rule);
             }
         }
@@ -178,9 +203,20 @@ fn trial(
     cluster.stop(victim);
     cut(cluster, Rule::Hold);
     let meanwhile = read_for(&mut readers, duration);
+    if trouble == Trouble::Replaced {
+        await_writes(sums);
+        // Connections of their own: on the others, these would wait behind reads that do.
+        let mut fresh = unused;
+        read_all(&mut fresh);
+        readers.extend(fresh);
+    }
     cluster.carry_on(victim);
     read_for(&mut readers, MARGIN);
+    if trouble == Trouble::CutOff {
+        await_writes(sums);
+    }
     readers.extend(open());
+    read_all(&mut readers);
     read_for(&mut readers, MARGIN);
     cut(cluster, Rule::Pass);
     (meanwhile, readers.into_iter().map(Reader::judge).sum())
@@ -238,8 +274,12 @@ fn stop_and_read(reads: &'static str) {
     for (place, duration) in durations(trials).into_iter().enumerate() {
         let victim = (place % 3) as u16 + 1;
         await_leadership(&cluster, victim);
-        let is_cut_off = place % 2 == 1;
-        let (sent, given) = trial(&mut cluster, victim, duration, is_cut_off, &sums);
+        let trouble = match place % 4 {
+            1 => Trouble::Replaced,
+            3 => Trouble::CutOff,
+            _ => Trouble::Nothing,
+        };
+        let (sent, given) = trial(&mut cluster, victim, duration, trouble, &sums);
         meanwhile += sent;
         values += given;
     }

@@ -114,6 +114,8 @@ pub struct Schedule {
     small_disk: Option<u16>,
     /// What the name of a fault in each episode begins with.
     wanted: String,
+    /// The faults that the run is about, and that no episode has had yet.
+    owed: Vec<Kind>,
 }
 
 /// So many episodes are drawn at most to find one with a wanted fault.
@@ -130,18 +132,34 @@ impl Schedule {
     pub fn new(seed: u64, shape: &Shape, small_disk: Option<u16>, wanted: String) -> Self {
         let Shape { nodes, shards, durability, .. } = *shape;
         let random = Random::stream(seed, "schedule");
-        Schedule { random, durability, nodes, shards, small_disk, wanted }
+        let mut owed = match durability {
+            _ if !wanted.is_empty() => Vec::new(),
+            Durability::Memory => vec![Kind::Kill, Kind::Partition, Kind::PauseCutOff],
+            Durability::Fsync => vec![Kind::KillAll, Kind::Damage(Damage::FlippedBits)],
+        };
+        owed.extend(small_disk.filter(|_| wanted.is_empty()).map(|_| Kind::FullDisk));
+        Schedule { random, durability, nodes, shards, small_disk, wanted, owed }
     }
 
     /// The next episode. Panics if the wanted fault does not happen in such a cluster.
     pub fn next(&mut self) -> Episode {
-        for _ in 0..DRAWS_MAX {
-            let episode = self.draw();
-            if episode.kinds.iter().any(|kind| format!("{kind:?}").starts_with(&self.wanted)) {
-                return episode;
-            }
-        }
-        panic!("no fault is named {} here", self.wanted);
+        let wanted = self.wanted.clone();
+        self.draw_with(|kind| format!("{kind:?}").starts_with(&wanted))
+            .unwrap_or_else(|| panic!("no fault is named {wanted} here"))
+    }
+
+    /// An episode with a fault that the run is about and has not had, while there is one. Which
+    /// faults a short run meets by chance depends on the seed and on the speed of the machine.
+    pub fn owed(&mut self) -> Option<Episode> {
+        let owed = *self.owed.first()?;
+        Some(self.draw_with(|kind| *kind == owed).expect("such a cluster has this fault"))
+    }
+
+    fn draw_with(&mut self, is_wanted: impl Fn(&Kind) -> bool) -> Option<Episode> {
+        let mut drawn = (0..DRAWS_MAX).map(|_| self.draw());
+        let episode = drawn.find(|episode| episode.kinds.iter().any(&is_wanted))?;
+        self.owed.retain(|kind| !episode.kinds.contains(kind));
+        Some(episode)
     }
 
     fn draw(&mut self) -> Episode {
