@@ -924,14 +924,21 @@ impl Core {
         }
     }
 
-    /// Tells a core that can be reached again of the shards that are led here, and of which it
-    /// [is told](Self::announce). Its requests would wait for up to a second otherwise.
+    /// Tells a core that can be reached again what the next [announcement](Self::announce) would
+    /// tell it. Its requests would wait for that, for up to a second.
     fn announce_to_linked(&mut self, to: Address) {
-        for place in 0..self.inhabited.len() {
-            let shard = self.inhabited[place];
-            if self.leads(shard)
-                && self.config.placement.rank(shard, to.node).is_none()
-                && self.outbox.home(shard, to.node) == to
+        for &shard in self.inhabited.iter() {
+            let Some(Home { member: Member::Replica(replica), .. }) =
+                &self.homes[usize::from(shard.0)]
+            else {
+                continue;
+            };
+            let is_told = match self.config.placement.rank(shard, to.node) {
+                Some(_) => replica.misses(to.node),
+                None => self.outbox.home(shard, to.node) == to,
+            };
+            if replica.leads()
+                && is_told
                 && let Some(frame) = self.outbox.frame(to, Lane::Turn)
             {
                 frame.leaders(std::iter::once((shard, self.router.view(shard))));

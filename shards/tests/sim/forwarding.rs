@@ -307,15 +307,17 @@ fn all_writes_of_a_deposed_leader_are_told_not_done_once_its_successor_has_commi
     stage.judge().expect("no violation");
 }
 
-/// Node 4 has no replica. It starts at several points of the second in which leaders say so anyway.
+/// Node 4 has no replica, and node 3 has lost its own. They start at several points of the second
+/// in which leaders say so anyway.
 #[test]
 fn a_node_without_a_replica_knows_the_leader_as_soon_as_it_is_linked() {
-    for down_ms in [100, 350, 600, 850] {
+    for (node, down_ms) in [3, 4].into_iter().flat_map(|node| [300, 550, 800].map(|ms| (node, ms)))
+    {
         let mut stage = Stage::settled(Options { cores: vec![2; 4], ..quiet() }).expect("settled");
-        stage.world.crash(NodeId(4), Loss::Memory);
+        stage.world.crash(NodeId(node), Loss::Memory);
         stage.pass(down_ms * MILLI).expect("no violation");
-        stage.world.boot(NodeId(4));
-        let knows = |stage: &Stage| believed(stage, 4) == [Some(NodeId(1)); 2];
-        assert_eq!(stage.pass_until(250 * MILLI, knows), Ok(true), "down for {down_ms} ms");
+        stage.world.boot(NodeId(node));
+        let knows = |stage: &Stage| believed(stage, node) == [Some(NodeId(1)); 2];
+        assert_eq!(stage.pass_until(150 * MILLI, knows), Ok(true), "{node}, after {down_ms} ms");
     }
 }
