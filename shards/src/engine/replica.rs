@@ -369,7 +369,7 @@ impl Replica {
             gathered: VecDeque::new(),
             gathered_bytes: 0,
             gathered_bytes_max: GATHERED_BYTES_MAX,
-            claims: Claims::new(config.request_deadline),
+            claims: Claims::new(config.request_deadline, config.tick),
             pacing: Pacing::new(config.request_deadline),
             trips: Vec::new(),
             log_share: LogShare::default(),

@@ -40,22 +40,24 @@ pub(super) struct Claims {
     claimants: Vec<Claimant>,
     /// The one among them whose claim is proposed.
     holder: Option<Claimant>,
-    /// The last tick without any: for what a write has waited before, they are not to blame.
-    unclaimed_at: Nanos,
+    /// A tick before the first that has seen any: for what a write has waited before, they are not
+    /// to blame. The last tick without any may be long ago for one that was a calm follower.
+    claimed_since: Option<Nanos>,
     rests_until: Option<Nanos>,
     request_deadline: Nanos,
+    tick: Nanos,
 }
 
 impl Claims {
     /// Whether nobody claims, and a claim would be heeded.
     pub fn is_idle(&self) -> bool {
-        self.claimants.is_empty() && self.rests_until.is_none()
+        self.claimants.is_empty() && self.claimed_since.is_none() && self.rests_until.is_none()
     }
 
-    /// None, where requests have so much time.
-    pub fn new(request_deadline: Nanos) -> Self {
-        let (claimants, unclaimed_at) = (Vec::new(), Nanos(0));
-        Claims { claimants, holder: None, unclaimed_at, rests_until: None, request_deadline }
+    /// None, where requests have so much time and a tick is so long.
+    pub fn new(request_deadline: Nanos, tick: Nanos) -> Self {
+        let (claimants, holder) = (Vec::new(), None);
+        Claims { claimants, holder, claimed_since: None, rests_until: None, request_deadline, tick }
     }
 
     /// Whether what is gathered has to wait.
@@ -91,11 +93,14 @@ impl Claims {
     pub fn tick(&mut self, now: Nanos, oldest: Option<&Gathered>) {
         self.rests_until.take_if(|until| *until <= now);
         if self.claimants.is_empty() {
-            self.unclaimed_at = now;
+            self.claimed_since = None;
+            return;
         }
+        let claimed_since =
+            self.claimed_since.get_or_insert(Nanos(now.0.saturating_sub(self.tick.0))).0;
         let Some(oldest) = oldest.filter(|_| self.is_held()) else { return };
         let deadline = oldest.waiting.earliest().0;
-        let since = deadline.saturating_sub(self.request_deadline.0).max(self.unclaimed_at.0);
+        let since = deadline.saturating_sub(self.request_deadline.0).max(claimed_since);
         let part = self.request_deadline.0 / DEADLINE_PARTS;
         let wait_max = WAIT_MAX.0.min(part);
         if now.0.saturating_sub(since) >= wait_max || deadline.saturating_sub(now.0) <= part {

@@ -182,6 +182,25 @@ fn a_follower_leaves_reads_to_the_next_turn_once_it_has_looked_at_much() {
     }
 }
 
+/// A follower that was calm has seen no tick for long when it is handed the lead.
+#[test]
+fn a_claim_before_the_first_tick_in_office_is_not_blamed_for_what_writes_have_waited_before() {
+    const MILLI: u64 = 1_000_000;
+    let mut replica = leader();
+    replica.claims = super::Claims::new(Nanos(2_000 * MILLI), Nanos(50 * MILLI));
+    let operation = Operation::Transaction { commands: &without_effect() };
+    let (origin, deadline) = (Origin::Local(Token::default()), Nanos(2_000 * MILLI));
+    for key in [CLAIM, b"key"] {
+        let entry = EntryBuilder::with_long(&Command { key, operation });
+        assert_eq!(replica.submit_long(entry, origin, false, deadline), Ok(()));
+        replica.propose_gathered(now());
+    }
+    for (now_ms, is_held) in [(500, true), (550, true), (600, true), (650, false)] {
+        replica.claims.tick(Nanos(now_ms * MILLI), replica.gathered.front());
+        assert_eq!(replica.claims.is_held(), is_held, "at {now_ms} ms");
+    }
+}
+
 /// Only a tick ends the rest, and as a leader it would heed no claim until then.
 #[test]
 fn a_follower_that_rests_from_claims_is_not_calm() {
