@@ -48,7 +48,7 @@ use serde_json::Value;
 use clients::Directory;
 use cluster::{ANY_CORE_PORT, Cluster, Durability, Shape, pause};
 use keeper::{Findings, Keeper};
-use nemesis::{Excuses, Nemesis};
+use nemesis::{Excuse, Nemesis};
 use record::Record;
 use schedule::Schedule;
 
@@ -185,20 +185,22 @@ fn torture(
         check_end(cluster, &record);
     }
     cluster.logged("panicked at").into_iter().for_each(|panic| record.fail(panic));
-    check_errors(cluster, &record, &excuses);
+    check_errors(cluster, &record, excuses);
     record.failures()
 }
 
 /// Nodes mend what they find wrong: a replica that differs is filled anew, and so is a core whose
 /// log is not sound. Clients seldom notice, and at the end all agree. So each error in a log must
 /// be one that a fault of that node explains.
-fn check_errors(cluster: &Cluster, record: &Record, excuses: &Excuses) {
+fn check_errors(cluster: &Cluster, record: &Record, mut excuses: Vec<Excuse>) {
     for line in cluster.logged(r#""level":"ERROR""#) {
-        let explains = |(node, text): &(u16, &str)| {
-            line.starts_with(&format!("node {node}:")) && line.contains(text)
+        let explains = |excuse: &&mut Excuse| {
+            let Excuse { node, text, lines } = **excuse;
+            lines > 0 && line.starts_with(&format!("node {node}:")) && line.contains(text)
         };
-        if !excuses.iter().any(explains) {
-            record.fail(format!("no fault explains the error of {line}"));
+        match excuses.iter_mut().find(explains) {
+            Some(excuse) => excuse.lines -= 1,
+            None => record.fail(format!("no fault explains the error of {line}")),
         }
     }
 }

@@ -20,8 +20,15 @@ const LOOK_PERIOD: Duration = Duration::from_millis(50);
 /// Sets of nodes as bits.
 type Nodes = u16;
 
-/// The errors that faults explain: which node may log one, and a part of its text.
-pub type Excuses = BTreeSet<(u16, &'static str)>;
+/// An error that a fault explains.
+pub struct Excuse {
+    /// The node that may log it.
+    pub node: u16,
+    /// A part of its text.
+    pub text: &'static str,
+    /// In how many lines at most.
+    pub lines: u16,
+}
 
 /// Applies faults to a cluster.
 pub struct Nemesis<'a> {
@@ -30,7 +37,7 @@ pub struct Nemesis<'a> {
     /// How often each kind of fault happened.
     pub counts: BTreeMap<Kind, u64>,
     /// What nodes have had reason to complain of.
-    pub excuses: Excuses,
+    pub excuses: Vec<Excuse>,
     rules: BTreeMap<(u16, u16), Rule>,
     /// Nodes that lost their memory and are not known to be whole again.
     recovering: BTreeSet<u16>,
@@ -48,7 +55,7 @@ impl<'a> Nemesis<'a> {
             cluster,
             record,
             counts: BTreeMap::new(),
-            excuses: Excuses::new(),
+            excuses: Vec::new(),
             rules: BTreeMap::new(),
             recovering: BTreeSet::new(),
             full: None,
@@ -132,7 +139,8 @@ impl<'a> Nemesis<'a> {
             Step::Damage(node, way, salt) => self.damage(node, way, salt),
             Step::Fill(node) => {
                 self.full = Some(node);
-                self.excuses.insert((node, "no room on the disk"));
+                // A core says so anew whenever it has had room in between.
+                self.excuses.push(Excuse { node, text: "no room on the disk", lines: u16::MAX });
                 let filled = small_disk::fill(&self.cluster.data_directory(node));
                 self.expect("filling a disk", filled);
             }
@@ -204,7 +212,9 @@ impl<'a> Nemesis<'a> {
             return;
         }
         self.recovering.insert(node);
-        self.excuses.insert((node, "is damaged and was set aside"));
+        self.excuses.push(Excuse { node, text: "is damaged and was set aside", lines: 1 });
+        // Damage to its last frame looks like a write that was torn, until leaders know better.
+        self.excuses.push(Excuse { node, text: "and it has acknowledged index", lines: u16::MAX });
         match damage::damage(&self.cluster.data_directory(node), way, salt) {
             Ok(Some(text)) => self.say(&format!("    {text}")),
             Ok(None) => self.record.fail(format!("node {node} has nothing on disk")),

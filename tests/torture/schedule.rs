@@ -359,7 +359,7 @@ impl Schedule {
             _ => {
                 let mut some: Vec<_> = all;
                 some.retain(|_| self.random.chance(50));
-                some
+                if some.is_empty() { self.cut() } else { some }
             }
         }
     }

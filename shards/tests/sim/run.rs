@@ -166,6 +166,8 @@ fn wait(
 /// Reads every key through every node. Only an answer shows that nothing was lost, so none may be
 /// refused; that is why shards are read one after the other, within the smallest limits.
 fn read_everything(world: &mut World) -> Result<(), String> {
+    // A transaction may claim its shard, and so keep the next one waiting beyond its deadline.
+    world.options.transaction_share = 0;
     let first = world.workload.len();
     for shard in (0..world.placement.shards()).map(ShardId) {
         world.read_shard(shard);
