@@ -17,6 +17,9 @@ mod log_structured;
 #[path = "../../../shards/src/store/pieces.rs"]
 #[allow(dead_code, reason = "the store uses more of it")]
 mod pieces;
+#[path = "../../../shards/src/store/prefetch.rs"]
+#[allow(dead_code, reason = "the store uses more of it")]
+mod prefetch;
 
 use std::time::Instant;
 
