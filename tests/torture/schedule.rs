@@ -429,3 +429,18 @@ impl Schedule {
         }
     }
 }
+
+#[test]
+fn a_run_without_any_time_still_has_the_faults_that_it_is_about() {
+    for (durability, small_disk, kind) in [
+        (Durability::Memory, None, Kind::Partition),
+        (Durability::Fsync, None, Kind::KillAll),
+        (Durability::Fsync, Some(3), Kind::FullDisk),
+    ] {
+        let shape = Shape { nodes: 3, shards: 8, durability, reads: "lease", extra: Vec::new() };
+        let mut schedule = Schedule::new(1, &shape, small_disk, String::new());
+        let episodes: Vec<_> = std::iter::from_fn(|| schedule.owed()).take(4).collect();
+        assert!(episodes.len() <= 3, "a fault is owed although it was played");
+        assert!(episodes.iter().any(|episode| episode.kinds.contains(&kind)), "no {kind:?}");
+    }
+}

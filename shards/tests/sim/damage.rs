@@ -523,6 +523,7 @@ fn damaged_memory_is_found_and_rebuilt_under_every_fault() {
     println!("{count} seeds from {first}: {given_up} replicas were rebuilt");
     assert!(failures.is_empty(), "violations under the seeds {failures:?}");
     assert!(given_up > count, "{given_up} replicas were rebuilt");
+    assert!(!undecided.iter().any(|seed| FAILED_ONCE.contains(seed)), "undecided: {undecided:?}");
     crate::few_are_undecided(&undecided, count);
 }
 

@@ -201,6 +201,21 @@ fn a_claim_before_the_first_tick_in_office_is_not_blamed_for_what_writes_have_wa
     }
 }
 
+/// The next claim would be blamed for all the time since this one.
+#[test]
+fn a_replica_is_not_calm_until_a_tick_has_seen_that_claims_have_ended() {
+    let mut replica = leader();
+    let operation = Operation::Transaction { commands: &without_effect() };
+    let entry = EntryBuilder::with_long(&Command { key: CLAIM, operation });
+    let origin = Origin::Local(Token::default());
+    assert_eq!(replica.submit_long(entry, origin, false, Nanos(u64::MAX)), Ok(()));
+    replica.claims.tick(Nanos(1), None);
+    replica.claims.clear();
+    assert!(!replica.claims.is_idle());
+    replica.claims.tick(Nanos(2), None);
+    assert!(replica.claims.is_idle());
+}
+
 /// Only a tick ends the rest, and as a leader it would heed no claim until then.
 #[test]
 fn a_follower_that_rests_from_claims_is_not_calm() {
