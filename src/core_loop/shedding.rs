@@ -5,7 +5,8 @@
 //! later than the one before, in the end all after their callers have given up. So its queue is
 //! emptied by refusals, for one of two reasons:
 //!
-//! - By default, because it is [traffic that overruns its core](super::sojourn).
+//! - By default, because it is [traffic that overruns its core](super::sojourn). For a while behind
+//!   that it takes less to show it again (ADR 90).
 //! - With `shed_after`, because its socket has not been empty for so long (ADR 48). That meets
 //!   every client, also a bulk load that wants to be held back.
 //!
@@ -36,6 +37,9 @@ pub const SHED_FILLING_BYTES_MIN: usize = SHED_SOCKET_BYTES as usize / 2;
 const WIDENED_MAX: usize = 128;
 /// Up to so many connections that are held back at once are taken for the workers of a job.
 pub const WORKERS_MAX: usize = 8;
+/// For so many times `shed_mixed_after` behind a refusal, a connection that is held back is taken
+/// to be in the same overload. CoDel remembers for as many of its intervals (RFC 8289).
+const REMEMBERED_TARGETS: u64 = 16;
 
 /// The settings `shed_after` and `shed_mixed_after`. Zero is never.
 #[derive(Clone, Copy, Debug)]
@@ -70,6 +74,8 @@ pub struct Shedding {
     lag: Option<Box<Lag>>,
     /// Its place among the [`Laggards`] with a larger socket, once it has one.
     widened: Option<Rc<()>>,
+    /// Until when it counts as just shed.
+    remembered_until: Nanos,
 }
 
 #[derive(Debug, Default)]
@@ -185,10 +191,17 @@ impl Shedding {
         match lag.refused_until {
             Some(until) if now >= until => self.lag = None,
             None if lag.held.is_some() => {
-                let overrun = lag.sojourn.overrun_for(now, patience.with_traffic);
+                let target = patience.with_traffic;
+                let again = || lag.sojourn.overrun_again_for(now, target);
+                let overrun = (lag.sojourn.overrun_for(now, target))
+                    .or_else(|| again().filter(|_| now < self.remembered_until));
                 let after = Some(patience.with_all).filter(|&after| lag.has_lasted(now, after));
                 match overrun.or(after) {
-                    Some(span) if has_unread() => lag.refused_until = Some(Nanos(now.0 + span.0)),
+                    Some(span) if has_unread() => {
+                        let until = now.0 + span.0;
+                        lag.refused_until = Some(Nanos(until));
+                        self.remembered_until = Nanos(until + REMEMBERED_TARGETS * target.0);
+                    }
                     Some(_) => self.lag = None,
                     None => {}
                 }
@@ -205,6 +218,7 @@ mod tests {
     use crate::core_loop::sojourn::tests::requests;
 
     const WITH_ALL: Patience = Patience { with_all: Nanos(100), with_traffic: Nanos(0) };
+    const WITH_TRAFFIC: Patience = Patience { with_all: Nanos(0), with_traffic: Nanos(100) };
 
     fn held_at(now: u64, laggards: &Laggards) -> Shedding {
         let mut shedding = Shedding::default();
@@ -259,9 +273,50 @@ mod tests {
         assert_eq!(widen(&mut all), 1);
     }
 
+    /// Holds it back from `start` on, in laps of twice the setting that are all like this. Returns
+    /// after how long it is refused, if within three laps, and for how long.
+    fn shed(
+        shedding: &mut Shedding,
+        start: u64,
+        may_be_full: bool,
+        reads: &[bool],
+    ) -> Option<(u64, usize)> {
+        let laggards = Laggards::default();
+        let unread = Unread { bytes: 200, may_be_full, kept_bytes: 0 };
+        let mut is_refused = |time: u64| {
+            let now = Nanos(start + time);
+            let refuses = shedding.refuses(now, WITH_TRAFFIC, || true);
+            shedding.note_received(1, now);
+            shedding.hold_back(now, (WITH_TRAFFIC, &laggards), true, || unread);
+            shedding.note_requests(&requests(reads));
+            refuses
+        };
+        let served = (0..600).find(|&time| is_refused(time));
+        let span = served.map(|at| (at, 1 + (at + 1..).take_while(|&t| is_refused(t)).count()));
+        shedding.catch_up();
+        span
+    }
+
+    #[test]
+    fn traffic_that_has_just_been_shed_and_fills_its_socket_again_is_shed_sooner() {
+        const MIXED: &[bool] = &[true, false];
+        let (first, soon) = (Some((400, 400)), Some((100, 100)));
+        let forgotten = 800 + REMEMBERED_TARGETS * 100 - 100;
+        for (start, may_be_full, reads, expected) in [
+            (801, true, MIXED, soon),
+            (forgotten - 1, true, MIXED, soon),
+            (forgotten, true, MIXED, first),
+            (801, false, MIXED, None),
+            (801, true, &[false], None),
+        ] {
+            let mut shedding = Shedding::default();
+            assert_eq!(shed(&mut shedding, 0, true, MIXED), first);
+            assert_eq!(shed(&mut shedding, start, may_be_full, reads), expected, "from {start}");
+        }
+    }
+
     #[test]
     fn waits_on_a_small_socket_do_not_count_once_it_is_larger() {
-        const WITH_TRAFFIC: Patience = Patience { with_all: Nanos(0), with_traffic: Nanos(100) };
         let full = Unread { bytes: 1, may_be_full: true, kept_bytes: 0 };
         for is_widened in [false, true] {
             let (mut shedding, laggards) = (Shedding::default(), Laggards::default());

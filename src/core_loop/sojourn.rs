@@ -130,6 +130,14 @@ impl Sojourn {
             && self.lap.is_traffic();
         is_overrun.then(|| Nanos(last_ns + age_ns))
     }
+
+    /// The same for a connection that has just been shed, of which one lap shows it. Its queue
+    /// stands in its client, and would grow there for as long as two of them take.
+    pub fn overrun_again_for(&self, now: Nanos, target: Nanos) -> Option<Nanos> {
+        let age_ns = self.lap.backlog.age(now);
+        let is_overrun = age_ns >= target.0 && self.lap.unread.may_be_full && self.lap.is_traffic();
+        is_overrun.then_some(Nanos(age_ns))
+    }
 }
 
 #[cfg(test)]
