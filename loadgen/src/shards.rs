@@ -164,8 +164,14 @@ impl Shards {
             shard.latencies.saturating_record(now_ns.saturating_sub(intended_ns).max(1));
         }
         shard.done_in_row += 1;
-        let since_ns = intended_ns.max(shard.last_done_ns);
+        if now_ns.saturating_sub(intended_ns) >= UNAVAILABLE_NS_MIN {
+            shard.note_wait(intended_ns);
+        }
         if now_ns.saturating_sub(shard.last_done_ns) >= UNAVAILABLE_NS_MIN {
+            let since_ns = match shard.was_left_behind(intended_ns) {
+                true => now_ns,
+                false => intended_ns.max(shard.last_done_ns),
+            };
             let since_ns = shard.owed_since_ns.unwrap_or(since_ns).min(since_ns);
             shard.note(Gap {
                 served_ns: shard.last_done_ns,
@@ -173,11 +179,6 @@ impl Shards {
                 again_ns: now_ns,
                 recovered: true,
             });
-        } else if now_ns.saturating_sub(intended_ns) >= UNAVAILABLE_NS_MIN
-            && let Some(gap) = shard.gaps.last_mut()
-        {
-            // One that waited through the latest gap, and longer than the one that ended it.
-            gap.since_ns = gap.since_ns.min(intended_ns.max(gap.served_ns));
         }
         shard.last_done_ns = shard.last_done_ns.max(now_ns);
         shard.last_due_ns = shard.last_due_ns.max(intended_ns);
@@ -190,15 +191,8 @@ impl Shards {
         let is_measured = intended_ns >= self.measure_ns;
         let Some(shard) = self.shard(slot) else { return };
         shard.failed += u64::from(is_measured);
-        // That it times out is known long after the gap in which it was due.
-        let place = shard.gaps.partition_point(|gap| gap.again_ns <= intended_ns);
-        if let Some(gap) = shard.gaps.get_mut(place)
-            && gap.served_ns < intended_ns + UNAVAILABLE_NS_MIN
-        {
-            gap.since_ns = gap.since_ns.min(intended_ns.max(gap.served_ns));
-        }
-        // It was left with a former leader, and says nothing of the one that has served others.
-        if intended_ns + UNAVAILABLE_NS_MIN <= shard.last_due_ns {
+        shard.note_wait(intended_ns);
+        if shard.was_left_behind(intended_ns) {
             return;
         }
         let since_ns = intended_ns.max(shard.last_done_ns);
@@ -246,6 +240,23 @@ impl Shards {
 }
 
 impl Shard {
+    /// A request has waited from when it was due. That it times out, or is redirected at last, is
+    /// known long after the gap in which that was.
+    fn note_wait(&mut self, intended_ns: u64) {
+        let place = self.gaps.partition_point(|gap| gap.again_ns <= intended_ns);
+        if let Some(gap) = self.gaps.get_mut(place)
+            && gap.served_ns < intended_ns + UNAVAILABLE_NS_MIN
+        {
+            gap.since_ns = gap.since_ns.min(intended_ns.max(gap.served_ns));
+        }
+    }
+
+    /// Whether a request was left with a former leader. It says nothing of the one that has served
+    /// others since.
+    fn was_left_behind(&self, intended_ns: u64) -> bool {
+        intended_ns + UNAVAILABLE_NS_MIN <= self.last_due_ns
+    }
+
     /// Keeps a gap. Those in which nobody is known to have waited make room: two in a row become
     /// one, so that they do not contradict what other threads have seen meanwhile.
     fn note(&mut self, gap: Gap) {
@@ -465,6 +476,15 @@ mod tests {
         shards.failed(SLOT, 50 * MS);
         shards.end(5_050 * MS, 5_050 * MS);
         assert_eq!(windows(&[shards]), [(50, 401, true)]);
+    }
+
+    #[test]
+    fn a_request_that_is_served_long_behind_a_failover_counts_for_that_and_for_no_later_pause() {
+        let before = [(0, 10), (400, 401), (1_000, 1_001), (2_000, 2_001)];
+        for served_ms in [2_010, 2_500] {
+            let answers = [&before[..], &[(50, served_ms)]].concat();
+            assert_eq!(windows(&[served(&answers)]), [(50, 401, true)], "at {served_ms}");
+        }
     }
 
     #[test]
