@@ -26,6 +26,8 @@ use crate::workload::{Kind, Workload};
 /// Unsent bytes above which a connection takes no further request. One large value may exceed
 /// it; many cannot.
 pub const UNSENT_BYTES_MAX: usize = 1 << 20;
+/// What is reserved for a request that is not sent yet. With longer ones rates are lower.
+const SHORT_REQUEST_BYTES: usize = 128;
 
 /// What a request in flight is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +80,13 @@ impl Flight {
             server_time: 0,
         }
     }
+}
+
+/// Gives a queue room for so many more, in memory that has been written to.
+pub fn touch(queue: &mut VecDeque<Flight>, requests: usize) {
+    let length = queue.len();
+    queue.resize(length + requests, Flight::new(u64::MAX, 0, Purpose::Greeting));
+    std::hint::black_box(&mut *queue).truncate(length);
 }
 
 /// How a connection stands.
@@ -138,6 +147,8 @@ pub struct Connection<W> {
     pub state: State,
     /// Attempts to connect since it was last open.
     pub attempts: u32,
+    /// When the first of them failed, if one has.
+    pub failing_since_ns: Option<u64>,
     /// When a reply last came, or the first request was sent after a silence.
     pub progress_ns: u64,
     /// A start that was due before this was held up by this connection, not by the generator.
@@ -173,6 +184,7 @@ impl<W: Wire> Connection<W> {
             endpoint,
             state: State::Closed { retry_at_ns: 0 },
             attempts: 0,
+            failing_since_ns: None,
             progress_ns: 0,
             excused_until_ns: 0,
             found_full_ns: 0,
@@ -188,6 +200,16 @@ impl<W: Wire> Connection<W> {
             sent: 0,
             wire,
         }
+    }
+
+    /// Makes room for so many requests in flight, in memory that has been written to.
+    pub fn reserve(&mut self, requests: usize) {
+        self.wire.reserve(requests);
+        let length = self.output.len();
+        // The request that clogs it goes beyond the limit.
+        let bytes = requests.min(UNSENT_BYTES_MAX / SHORT_REQUEST_BYTES + 1) * SHORT_REQUEST_BYTES;
+        self.output.resize(length + bytes, u8::MAX);
+        std::hint::black_box(&mut self.output).truncate(length);
     }
 
     /// Lets a request wait for room.
@@ -248,7 +270,7 @@ impl<W: Wire> Connection<W> {
             return Ok(false);
         }
         self.state = State::Open;
-        self.attempts = 0;
+        (self.attempts, self.failing_since_ns) = (0, None);
         self.progress_ns = now_ns;
         self.excused_until_ns = now_ns;
         self.wire.begin(now_ns, &mut self.output)?;

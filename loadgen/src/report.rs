@@ -530,8 +530,8 @@ impl Report {
 
     pub(crate) fn finish(&mut self, summaries: &[Summary]) {
         self.gave_up = summaries.iter().any(|summary| summary.gave_up);
-        if self.gave_up {
-            self.end_measurement(summaries.iter().map(|summary| summary.end_ns).max().unwrap_or(0));
+        if let Some(end_ns) = summaries.iter().map(|summary| summary.end_ns).max() {
+            self.end_measurement(end_ns);
         }
         let counts = &self.counts;
         self.measured_s = self.measured_ns as f64 / 1e9;

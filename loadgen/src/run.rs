@@ -355,6 +355,7 @@ impl Setup {
         if prefills {
             worker.prefill()?;
         }
+        worker.reserve();
         // Without a collector the run is aborted, which the loop below sees.
         let _ = ready.send(Message::Ready);
         loop {

@@ -11,7 +11,7 @@ use std::io;
 use client::{Address, Answer, Decoded, Protocol};
 use proto::memcached::{Command, Request, server_time};
 
-use crate::connection::{Broken, Flight, Purpose};
+use crate::connection::{Broken, Flight, Purpose, touch};
 use crate::options::Options;
 use crate::workload::{Kind, Workload};
 
@@ -31,6 +31,9 @@ pub trait Wire {
 
     /// The connection is over. Forgets everything, and returns the requests without an answer.
     fn end(&mut self) -> VecDeque<Flight>;
+
+    /// Makes room for so many requests in flight, if that is worth it.
+    fn reserve(&mut self, _requests: usize) {}
 
     /// How many requests are in flight.
     fn in_flight(&self) -> usize;
@@ -150,6 +153,10 @@ impl Wire for InOrder {
         std::mem::take(&mut self.in_flight)
     }
 
+    fn reserve(&mut self, requests: usize) {
+        touch(&mut self.in_flight, requests);
+    }
+
     #[inline]
     fn in_flight(&self) -> usize {
         self.in_flight.len()
@@ -264,6 +271,10 @@ impl InOrder {
             }
         }
         self.needed = 0;
+        if self.in_flight.is_empty() {
+            // The ring begins at its start again, so that few requests keep to few cache lines.
+            self.in_flight.clear();
+        }
         Ok(used)
     }
 }

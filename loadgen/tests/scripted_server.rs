@@ -419,6 +419,24 @@ fn a_run_whose_server_dies_says_so_and_is_measured_up_to_the_last_reply() {
 }
 
 #[test]
+fn the_wait_for_a_last_reply_that_is_lost_is_no_part_of_the_throughput() {
+    let count = AtomicU64::new(0);
+    let server = Server::new(move |arguments| {
+        match is_probe(arguments) || count.fetch_add(1, Ordering::Relaxed) < 199 {
+            true => Act::Say(b"$-1\r\n".to_vec()),
+            false => Act::Ignore,
+        }
+    });
+    let (timeout, requests) = (Duration::from_secs(1), Some(200));
+    let base = options(&server, Mode::Resp);
+    let report = measure(Options { timeout, requests, read_share: 1.0, ..base });
+    assert_eq!((report.all.count, settled(&report)), (199, 200));
+    let end_s = report.seconds.last().expect("a row").end_s;
+    assert!(end_s - report.measured_s > 0.1, "{} s of {end_s} s", report.measured_s);
+    assert!((report.throughput * report.measured_s - 199.0).abs() < 0.1);
+}
+
+#[test]
 fn a_run_that_is_stopped_reports_what_it_has() {
     let store = Store::default();
     let server = Server::new(move |arguments| Act::Say(store.reply(arguments)));

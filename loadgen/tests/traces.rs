@@ -454,6 +454,33 @@ fn an_outage_that_outlasts_the_timeout_loses_only_what_has_waited_so_long() {
 }
 
 #[test]
+fn a_closed_replay_goes_on_at_the_pace_of_the_servers_that_are_left() {
+    const REQUESTS: u64 = 20_000;
+    let (asked, was_asked) = std::sync::mpsc::channel();
+    let left = Server::new(|arguments| Act::Say(Store::default().reply(arguments)));
+    // Nobody else takes a port of this address while it is free.
+    let listener = TcpListener::bind("127.97.53.10:0").expect("a port");
+    let script = move |arguments: &[Vec<u8>]| match is_probe(arguments) {
+        true => Act::Say(b"$-1\r\n".to_vec()),
+        false => asked.send(()).map_or(Act::Close, |()| Act::Ignore),
+    };
+    let dying = Server::on(listener, Arc::new(script));
+    let options = Options {
+        addresses: vec![left.address.clone(), dying.address.clone()],
+        timeout: Duration::from_secs(1),
+        // With ten requests for each timeout it would be cut short.
+        duration: Some(Duration::from_secs(60)),
+        ..replaying(&left, Mode::Resp, &lines(REQUESTS))
+    };
+    let run = std::thread::spawn(move || measure(options));
+    was_asked.recv_timeout(Duration::from_secs(30)).expect("a request");
+    dying.kill();
+    let report = run.join().expect("a report");
+    assert_eq!(settled(&report), REQUESTS, "{:?}", report.errors);
+    assert!(report.all.count.min(report.errors.not_done) > REQUESTS / 10, "{:?}", report.errors);
+}
+
+#[test]
 fn silence_ends_a_replay_by_itself_and_what_was_due_counts() {
     let silent = silent_server();
     let timeout = Duration::from_millis(50);

@@ -14,6 +14,7 @@ mod cluster;
 mod exchange;
 mod issue;
 mod replay;
+mod reserve;
 mod routes;
 mod sink;
 
@@ -116,7 +117,7 @@ pub(crate) struct Summary {
     pub connections: u32,
     /// Whether it gave up because no more replies came.
     pub gave_up: bool,
-    /// When it ended; if it gave up, when it had its last reply.
+    /// When it ended; if it gave up or had no more to ask, when it had its last reply.
     pub end_ns: u64,
 }
 
@@ -190,6 +191,8 @@ pub(crate) struct Worker<W> {
     next_check_ns: u64,
     progress_ns: u64,
     done_at_progress: u64,
+    /// When something last came from a server.
+    received_ns: u64,
     rest: Rest,
     cpu_at_measure: CpuTime,
     summary: Summary,
@@ -278,6 +281,7 @@ impl<W: Wire> Worker<W> {
             next_check_ns: 0,
             progress_ns: 0,
             done_at_progress: 0,
+            received_ns: 0,
             rest: Rest::default(),
             cpu_at_measure: CpuTime::default(),
             aborted,
@@ -449,7 +453,12 @@ impl<W: Wire> Worker<W> {
         let now_ns = self.clock.now_ns();
         let goes_on = self.sink.outstanding > 0 || self.has_operations(now_ns);
         self.summary.gave_up = goes_on && self.times.end_ns == u64::MAX;
-        self.summary.end_ns = if self.summary.gave_up { self.progress_ns } else { now_ns };
+        self.summary.end_ns = match (self.summary.gave_up, self.has_operations(0)) {
+            (true, _) => self.progress_ns,
+            // Its number or its trace is used up. The wait for a reply that was lost is no load.
+            (false, false) => self.received_ns,
+            (false, true) => now_ns,
+        };
         self.finish();
         Ok(())
     }
@@ -527,6 +536,7 @@ impl<W: Wire> Worker<W> {
 
     fn not_opened(&mut self, index: usize, now_ns: u64) {
         self.sink.record.counts().connects_failed += 1;
+        self.connections[index].failing_since_ns.get_or_insert(now_ns);
         let retry_at_ns = now_ns + self.reconnect_ns(index);
         self.close(index, retry_at_ns);
         self.want_map();

@@ -122,16 +122,30 @@ impl<W: Wire> Worker<W> {
         (0..count).for_each(|_| self.add_connection(endpoint));
     }
 
-    /// Gives a request to a connection. False if it has to wait there.
+    /// Gives a request to a connection. False if it has to wait there, or has failed.
     pub(super) fn bind(&mut self, flight: Flight, index: usize, now_ns: u64) -> bool {
         let connection = &mut self.connections[index];
         if connection.waiting.is_empty() && connection.has_room(self.pipeline) {
             self.send(flight, index, now_ns);
             return true;
         }
-        connection.wait(flight, now_ns);
+        if self.is_passed_over(index, now_ns) {
+            self.sink.failed(flight, Failure::Lost(client::Class::NotDone));
+            return false;
+        }
+        self.connections[index].wait(flight, now_ns);
         self.waiting += 1;
         false
+    }
+
+    /// Whether a closed loop waits for a connection no more. Each of its requests would take a
+    /// place for a whole timeout, and the other servers would get a few requests in each. Where
+    /// there are no others the run waits, and gives up in the end.
+    fn is_passed_over(&self, index: usize, now_ns: u64) -> bool {
+        let limit_ns = now_ns.saturating_sub(self.options.timeout.as_nanos() as u64);
+        self.connections[index].failing_since_ns.is_some_and(|since_ns| since_ns < limit_ns)
+            && self.options.pacing == Pacing::Closed
+            && self.endpoints.iter().any(|endpoint| endpoint.open_connections > 0)
     }
 
     fn send(&mut self, mut flight: Flight, index: usize, now_ns: u64) {
