@@ -82,6 +82,7 @@ struct Plan {
     network: u32,
     shards: u16,
     busy_poll: Duration,
+    passwords: Passwords,
 }
 
 impl Plan {
@@ -96,6 +97,7 @@ impl Plan {
             network: Ipv4Addr::new(127, 16, 0, 0).to_bits() + number * 4,
             shards: 8,
             busy_poll: Duration::ZERO,
+            passwords: Passwords::default(),
         }
     }
 
@@ -236,7 +238,7 @@ impl Plan {
             },
             hosts: others.map(|other| (NodeId(other), self.host(other))).collect(),
             port_base: PEER_PORT,
-            passwords: Passwords::default(),
+            passwords: self.passwords.clone(),
         }
     }
 }

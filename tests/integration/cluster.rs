@@ -223,6 +223,14 @@ impl Cluster {
         })
     }
 
+    /// Waits until `node` says that it leads `shard`.
+    pub fn wait_until_leading(&self, node: u16, shard: u64) {
+        self.wait("a shard is led where that is preferred", Duration::from_secs(60), || {
+            let is_led = |it: &Value| it["shard"] == shard && it["leader"]["node"] == node;
+            self.shards(node).is_some_and(|shards| shards.iter().any(is_led))
+        });
+    }
+
     /// `/v1/shards` of a node.
     pub fn shards(&self, node: u16) -> Option<Vec<Value>> {
         let (code, body) = self.http(node, "/v1/shards")?;

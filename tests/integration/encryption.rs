@@ -1,6 +1,6 @@
 //! TLS for clients, operators and the links between nodes.
 
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -12,6 +12,7 @@ use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use crate::cluster::{Cluster, START_DEADLINE, Shape};
+use crate::http;
 use crate::wire::{Resp, connect};
 
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -97,8 +98,15 @@ fn clients_operators_and_nodes_encrypt_and_who_does_not_is_sent_away() {
         for _ in 0..2_000 {
             assert_eq!(client.receive().expect("a value").text().len(), 3_000);
         }
-        let mut plain = cluster.resp(node, 7400);
-        assert_eq!(plain.command("GET key").error(), "ERR this port takes TLS only");
+        for port in [7400, 7401, 7501] {
+            let mut plain = cluster.resp(node, port);
+            assert_eq!(plain.command("GET key").error(), "ERR this port takes TLS only");
+        }
+        assert_eq!(http::get(cluster.socket(node, 7480), "/healthz"), None);
+        // Who trusts the nodes is none of them for that.
+        let stranger = cluster.authority().connect(cluster.socket(node, 7501));
+        let error = stranger.expect("a connection").read(&mut [0]).expect_err("an alert");
+        assert!(error.to_string().contains("CertificateRequired"), "{error}");
     }
     let address = cluster.socket(1, 7480).to_string();
     let authority = cluster.authority().own.display().to_string();

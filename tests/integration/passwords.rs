@@ -50,8 +50,13 @@ fn a_cluster_with_a_password_serves_who_knows_it_and_nobody_else() {
         assert!(client.command("AUTH wrong").error().starts_with("WRONGPASS"));
         assert!(client.command("AUTH secret").is_ok());
         assert!(client.command("SET k v").is_ok(), "nodes know each other");
-        let (status, _) = http::get(cluster.socket(node, 7480), "/v1/shards").expect("an answer");
-        assert_eq!(status, 401);
+        for shown in ["Accept: */*", "Authorization: Bearer wrong", "Coracle-Proof: 00"] {
+            let request = format!(
+                "GET /v1/shards HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{shown}\r\n\r\n"
+            );
+            let (status, _) = http::ask(cluster.socket(node, 7480), &request).expect("an answer");
+            assert_eq!(status, 401, "{shown}");
+        }
     }
     let operate = |arguments: &[&str], flags: &[String]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_coracle"));

@@ -7,6 +7,10 @@ use crate::cluster::{Cluster, Shape};
 use crate::wire::{Resp, Value};
 
 const KEYS: usize = 5_000;
+/// One that node 1 leads.
+const SHARD: u64 = 3;
+/// A cursor has its shard above so many bits.
+const PLACE_BITS: u32 = 40;
 
 /// The next keys, and the next cursor.
 fn scan(connection: &mut Resp, cursor: &str) -> Option<(Vec<String>, String)> {
@@ -29,9 +33,16 @@ fn a_scan_goes_on_at_another_node_after_a_failover() {
         assert!(connection.command(&format!("SET {name} 1")).is_ok());
     }
     let (mut seen, mut cursor) = (Vec::new(), "0".to_owned());
-    while seen.len() < KEYS / 2 {
+    // Its place in that shard has to mean the same to the next leader.
+    cluster.wait_until_leading(1, SHARD);
+    let is_within_shard = |cursor: &str| {
+        let cursor: u64 = cursor.parse().expect("a number");
+        cursor >> PLACE_BITS == SHARD && cursor > SHARD << PLACE_BITS
+    };
+    while !is_within_shard(&cursor) {
         let (keys, next) = scan(&mut connection, &cursor).expect("all nodes are up");
         seen.extend(keys);
+        assert_ne!(next, "0", "the scan has never stopped within the shard");
         cursor = next;
     }
     cluster.kill(1);

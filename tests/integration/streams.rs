@@ -60,13 +60,15 @@ fn whoever_reads_a_stream_sees_each_entry_once_and_in_order() {
 fn the_consumers_of_a_group_share_what_there_is_and_lose_nothing_when_a_node_dies() {
     const ENTRIES: usize = 200;
     let mut cluster = Cluster::start(Shape::default());
+    // That is the shard of the stream.
+    cluster.wait_until_leading(3, 2);
     let mut master = client(&cluster, 2);
-    assert_eq!(master.command("XGROUP CREATE jobs workers $ MKSTREAM").text(), "OK");
+    assert_eq!(master.command("XGROUP CREATE work workers $ MKSTREAM").text(), "OK");
     let workers: Vec<_> = (0..4)
         .map(|number| {
             let mut worker = client(&cluster, 1 + number % 2);
             let read =
-                format!("XREADGROUP GROUP workers w{number} BLOCK 2000 COUNT 3 STREAMS jobs >");
+                format!("XREADGROUP GROUP workers w{number} BLOCK 2000 COUNT 3 STREAMS work >");
             thread::spawn(move || {
                 let mut done = Vec::new();
                 loop {
@@ -76,8 +78,8 @@ fn the_consumers_of_a_group_share_what_there_is_and_lose_nothing_when_a_node_die
                     }
                     // An error says that the leader is gone, and what was delivered stays pending.
                     for (id, value) in entries(&found) {
-                        worker.command(&format!("XACK jobs workers {id}"));
-                        done.push(value);
+                        worker.command(&format!("XACK work workers {id}"));
+                        done.push((id, value));
                     }
                 }
             })
@@ -88,13 +90,18 @@ fn the_consumers_of_a_group_share_what_there_is_and_lose_nothing_when_a_node_die
             cluster.kill(3);
         }
         cluster.wait("an entry is added", DEADLINE, || {
-            !matches!(master.command(&format!("XADD jobs * number {number}")), Value::Error(_))
+            !matches!(master.command(&format!("XADD work * number {number}")), Value::Error(_))
         });
     }
-    let mut done: Vec<String> = Vec::new();
+    let mut done = Vec::new();
     workers.into_iter().for_each(|worker| done.extend(worker.join().expect("a worker")));
+    // All may have given up while there was no leader.
+    done.extend(entries(&master.command("XREADGROUP GROUP workers last STREAMS work >")));
+    // An entry whose addition was repeated is there twice, with two ids.
+    let (ids, mut done): (Vec<_>, Vec<_>) = done.into_iter().unzip();
+    assert_eq!(BTreeSet::from_iter(&ids).len(), ids.len(), "an entry was delivered twice");
     // What was delivered in the moment of the failure, and not heard of, can be claimed.
-    let claimed = master.command("XAUTOCLAIM jobs workers heir 0 - COUNT 1000");
+    let claimed = master.command("XAUTOCLAIM work workers heir 0 - COUNT 1000");
     let claimed = claimed.array()[1].array().iter();
     done.extend(claimed.map(|entry| entry.array()[1].array()[1].text().to_owned()));
     let done: BTreeSet<String> = done.into_iter().collect();

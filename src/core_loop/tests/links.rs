@@ -15,6 +15,7 @@ use super::{DEADLINE, PEER_PORT, Plan, TestNode, bulk, connect, exchange, get, s
 use crate::core_loop::turn::FollowUps;
 use crate::net::runtime::on_an_executor;
 use crate::net::stream::{Stream, socket_pair};
+use crate::passwords::Passwords;
 use crate::peers::outbound::attend;
 use crate::peers::reader::read_turn_lane;
 use crate::peers::{Need, Peers, Pending};
@@ -103,7 +104,12 @@ struct Pair {
 
 impl Pair {
     fn playing(played: u16) -> Pair {
-        let plan = Plan { nodes: 2, ..Plan::single() };
+        Pair::with(Passwords::default(), played)
+    }
+
+    /// The same where the real one has these.
+    fn with(passwords: Passwords, played: u16) -> Pair {
+        let plan = Plan { nodes: 2, passwords, ..Plan::single() };
         let door = TcpListener::bind(SocketAddr::new(plan.host(played), PEER_PORT));
         let door = door.expect("the port is free");
         door.set_nonblocking(true).expect("non-blocking");
@@ -225,6 +231,14 @@ fn who_calls_hears_and_speaks_on_one_connection_from_the_byte_behind_the_answer(
     expect_closed(&mut invitation);
     link.write_all(&frame()).expect("the link stays");
     pair.expect_frames_in(2);
+}
+
+#[test]
+fn who_answers_a_call_without_proof_of_the_password_gets_no_link() {
+    let pair = Pair::with(Passwords::parse("secret\n", false).expect("a password"), 2);
+    let mut stranger = pair.answer(100, &[]);
+    assert_eq!(stranger.read(&mut [0; 1]).expect("an end"), 0, "it was sent a frame");
+    assert_eq!(pair.links(), 0);
 }
 
 #[test]
