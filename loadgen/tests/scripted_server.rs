@@ -437,6 +437,18 @@ fn the_wait_for_a_last_reply_that_is_lost_is_no_part_of_the_throughput() {
 }
 
 #[test]
+fn an_open_loop_is_measured_until_its_last_request_was_due_although_none_is_answered() {
+    let server = Server::new(|arguments| match is_probe(arguments) {
+        true => Act::Say(b"$-1\r\n".to_vec()),
+        false => Act::Ignore,
+    });
+    let pacing = Pacing::Open { shape: Shape::Constant(1_000.0), arrivals: Arrivals::Constant };
+    let (timeout, requests) = (Duration::from_secs(1), Some(200));
+    let report = measure(Options { pacing, timeout, requests, ..options(&server, Mode::Resp) });
+    assert!(report.measured_s > 0.19, "{} s", report.measured_s);
+}
+
+#[test]
 fn a_run_that_is_stopped_reports_what_it_has() {
     let store = Store::default();
     let server = Server::new(move |arguments| Act::Say(store.reply(arguments)));

@@ -428,20 +428,20 @@ fn connections_that_end_lose_what_was_in_flight_and_nothing_that_waits() {
     }
 }
 
-#[test]
-fn an_outage_that_outlasts_the_timeout_loses_only_what_has_waited_so_long() {
-    const TIMEOUT: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Replays so many requests to a server on `host` that is away for longer than the timeout.
+fn through_an_outage(host: &str, pacing: Pacing, requests: u64) -> Report {
     let (asked, was_asked) = std::sync::mpsc::channel();
     // Nobody else takes a port of this address while it is free.
-    let listener = TcpListener::bind("127.97.53.9:0").expect("a port");
+    let listener = TcpListener::bind((host, 0)).expect("a port");
     let address = listener.local_addr().expect("an address");
     let script = move |arguments: &[Vec<u8>]| {
         let _ = (!is_probe(arguments)).then(|| asked.send(()));
         Act::Say(Store::default().reply(arguments))
     };
     let server = Server::on(listener, Arc::new(script.clone()));
-    let (pacing, base) =
-        (Pacing::Recorded { speed: 1.0 }, replaying(&server, Mode::Resp, &lines(4_000)));
+    let base = replaying(&server, Mode::Resp, &lines(requests));
     let run = std::thread::spawn(move || measure(Options { pacing, timeout: TIMEOUT, ..base }));
     was_asked.recv_timeout(Duration::from_secs(30)).expect("a request");
     server.kill();
@@ -449,7 +449,19 @@ fn an_outage_that_outlasts_the_timeout_loses_only_what_has_waited_so_long() {
     std::thread::sleep(TIMEOUT * 5 / 4);
     let _server = Server::on(TcpListener::bind(address).expect("its port"), Arc::new(script));
     let report = run.join().expect("a report");
-    assert_eq!(settled(&report), 4_000, "{:?}", report.errors);
+    assert_eq!(settled(&report), requests, "{:?}", report.errors);
+    report
+}
+
+#[test]
+fn a_closed_replay_waits_for_its_only_server_until_all_connections_are_back() {
+    let report = through_an_outage("127.97.53.11", Pacing::Closed, 50_000);
+    assert!(report.errors.not_done <= 100, "{:?}", report.errors);
+}
+
+#[test]
+fn an_outage_that_outlasts_the_timeout_loses_only_what_has_waited_so_long() {
+    let report = through_an_outage("127.97.53.9", Pacing::Recorded { speed: 1.0 }, 4_000);
     assert!(Duration::from_nanos(report.all.max_ns) > TIMEOUT * 3 / 4, "{:?}", report.all);
 }
 

@@ -111,7 +111,7 @@ impl<W: Wire> Worker<W> {
         mut now_ns: u64,
         mut ahead: Option<(Outcome, &[u8])>,
     ) -> Result<u64, Broken> {
-        let Worker { connections, endpoints, exchange, sink, clock, received_ns, .. } = self;
+        let Worker { connections, endpoints, exchange, sink, clock, .. } = self;
         let connection = &mut connections[ready.number];
         loop {
             let ((received, unread_ns), buffer) = match ahead.take() {
@@ -120,7 +120,6 @@ impl<W: Wire> Worker<W> {
             };
             let Some(received) = received else { return Ok(now_ns) };
             now_ns = clock.now_ns();
-            *received_ns = now_ns;
             sink.record.counts().bytes_received += received as u64;
             let bytes = buffer.get(..received).unwrap_or_default();
             connection.answers(bytes, now_ns, |flight, answer| {

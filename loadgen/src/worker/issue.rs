@@ -111,6 +111,7 @@ impl<W: Wire> Worker<W> {
             }
         };
         self.sink.outstanding += 1;
+        self.sink.active_ns = self.sink.active_ns.max(intended_ns);
         Some((Flight::new(intended_ns, key, Purpose::Operation(kind)), kind))
     }
 

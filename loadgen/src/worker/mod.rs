@@ -117,7 +117,8 @@ pub(crate) struct Summary {
     pub connections: u32,
     /// Whether it gave up because no more replies came.
     pub gave_up: bool,
-    /// When it ended; if it gave up or had no more to ask, when it had its last reply.
+    /// When it ended; if it gave up, when it had its last reply; and if it had no more to ask,
+    /// when the last operation was due or answered.
     pub end_ns: u64,
 }
 
@@ -191,8 +192,6 @@ pub(crate) struct Worker<W> {
     next_check_ns: u64,
     progress_ns: u64,
     done_at_progress: u64,
-    /// When something last came from a server.
-    received_ns: u64,
     rest: Rest,
     cpu_at_measure: CpuTime,
     summary: Summary,
@@ -241,6 +240,7 @@ impl<W: Wire> Worker<W> {
             failures: Failures::Count,
             outstanding: 0,
             done: 0,
+            active_ns: 0,
             redirected: Vec::new(),
             is_leaderless: false,
             read_to_write: Vec::new(),
@@ -281,7 +281,6 @@ impl<W: Wire> Worker<W> {
             next_check_ns: 0,
             progress_ns: 0,
             done_at_progress: 0,
-            received_ns: 0,
             rest: Rest::default(),
             cpu_at_measure: CpuTime::default(),
             aborted,
@@ -456,7 +455,7 @@ impl<W: Wire> Worker<W> {
         self.summary.end_ns = match (self.summary.gave_up, self.has_operations(0)) {
             (true, _) => self.progress_ns,
             // Its number or its trace is used up. The wait for a reply that was lost is no load.
-            (false, false) => self.received_ns,
+            (false, false) => self.sink.active_ns,
             (false, true) => now_ns,
         };
         self.finish();
@@ -626,6 +625,10 @@ impl<W: Wire> Worker<W> {
                 }
                 State::Closed { retry_at_ns } if now_ns >= retry_at_ns => {
                     let opens = self.is_needed(index);
+                    if !opens {
+                        // Its server may be back when it is wanted again.
+                        self.connections[index].failing_since_ns = None;
+                    }
                     if opens && self.open(index, now_ns + CONNECT_NS_MAX).is_err() {
                         self.not_opened(index, now_ns);
                     }

@@ -12,7 +12,7 @@
 
 use std::sync::Arc;
 
-use super::routes::{PARKED_MAX, count_standstill};
+use super::routes::{Endpoint, PARKED_MAX, count_standstill};
 use super::{Operations, Worker};
 use crate::arrivals::{Schedule, Share as ScheduleShare};
 use crate::connection::{Flight, Purpose, State};
@@ -140,12 +140,15 @@ impl<W: Wire> Worker<W> {
 
     /// Whether a closed loop waits for a connection no more. Each of its requests would take a
     /// place for a whole timeout, and the other servers would get a few requests in each. Where
-    /// there are no others the run waits, and gives up in the end.
+    /// no other serves, the run waits, and gives up in the end.
     fn is_passed_over(&self, index: usize, now_ns: u64) -> bool {
         let limit_ns = now_ns.saturating_sub(self.options.timeout.as_nanos() as u64);
-        self.connections[index].failing_since_ns.is_some_and(|since_ns| since_ns < limit_ns)
+        let connection = &self.connections[index];
+        let serves = |it: &Endpoint| it.open_connections > 0 && (it.leads || self.routes.is_none());
+        connection.failing_since_ns.is_some_and(|since_ns| since_ns < limit_ns)
             && self.options.pacing == Pacing::Closed
-            && self.endpoints.iter().any(|endpoint| endpoint.open_connections > 0)
+            && self.endpoints[connection.endpoint].open_connections == 0
+            && self.endpoints.iter().any(serves)
     }
 
     fn send(&mut self, mut flight: Flight, index: usize, now_ns: u64) {

@@ -48,6 +48,8 @@ pub(super) struct Sink {
     pub outstanding: u64,
     /// Operations that were answered as asked, ever.
     pub done: u64,
+    /// When an operation was last due or answered, in whatever way.
+    pub active_ns: u64,
     /// Operations that were redirected and must go on; at most those outstanding.
     pub redirected: Vec<(Flight, Redirect)>,
     /// Whether the server whose replies are being taken has said that it knows of no leader.
@@ -83,6 +85,7 @@ impl Sink {
                 return;
             }
         };
+        self.active_ns = now_ns;
         match answer {
             Answer::Value { bytes, .. } if kind.is_read() => {
                 self.value(flight, kind, bytes, now_ns);
