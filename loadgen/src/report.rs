@@ -808,7 +808,7 @@ mod tests {
 
     fn summary(user_ns: u64, waited_ns: u64) -> Summary {
         let cpu = CpuTime { user_ns, system_ns: 0, waited_ns };
-        Summary { cpu, measured_ns: SECOND_NS, ..Summary::default() }
+        Summary { cpu, measured_ns: SECOND_NS, end_ns: SECOND_NS, ..Summary::default() }
     }
 
     fn second() -> Interval {
