@@ -64,7 +64,8 @@ impl Comparison {
     }
 }
 
-/// Compares, prints, and fails unless all replicas that were reached agree.
+/// Compares, prints, and fails unless all replicas that were reached agree. Where nodes are silent
+/// it takes two of each shard.
 pub fn run(node: &Node) -> Result<(), CommandError> {
     let mut shards: BTreeMap<u16, Comparison> = BTreeMap::new();
     let mut unanswered = Vec::new();
@@ -79,14 +80,15 @@ pub fn run(node: &Node) -> Result<(), CommandError> {
             break;
         }
     }
-    let (table, problems) = judge(&shards);
-    io::stdout().write_all(table.as_bytes())?;
+    let (table, problems) = judge(&shards, unanswered.is_empty());
+    // A reader that has gone is no failure, and must not hide one.
+    let written = io::stdout().write_all(table.as_bytes());
     if !unanswered.is_empty() {
         let nodes: Vec<String> = unanswered.iter().map(u16::to_string).collect();
         crate::logging::say(&format!("coracle: no answer from the nodes {}", nodes.join(", ")));
     }
     match problems.is_empty() {
-        true => Ok(()),
+        true => Ok(written?),
         false => Err(CommandError::Failed(problems.join("; "))),
     }
 }
@@ -105,7 +107,7 @@ fn take(shards: &mut BTreeMap<u16, Comparison>, view: &ReplicasView) {
     }
 }
 
-fn judge(shards: &BTreeMap<u16, Comparison>) -> (String, Vec<String>) {
+fn judge(shards: &BTreeMap<u16, Comparison>, have_all_answered: bool) -> (String, Vec<String>) {
     let mut table = Table::new(&[
         ("SHARD", Side::Right),
         ("APPLIED", Side::Right),
@@ -113,10 +115,14 @@ fn judge(shards: &BTreeMap<u16, Comparison>) -> (String, Vec<String>) {
         ("NODES", Side::Left),
         ("VERDICT", Side::Left),
     ]);
-    let (mut different, mut unseen) = (Vec::new(), Vec::new());
+    let (mut different, mut unseen, mut alone) = (Vec::new(), Vec::new(), Vec::new());
     for (shard, comparison) in shards {
         let nodes: Vec<String> = comparison.nodes.iter().map(u16::to_string).collect();
         let (applied, digest, verdict) = match comparison.verdict() {
+            Verdict::Same(applied, digest) if nodes.len() < 2 && !have_all_answered => {
+                alone.push(shard.to_string());
+                (applied.to_string(), digest, "no other replica answered")
+            }
             Verdict::Same(applied, digest) => (applied.to_string(), digest, "same"),
             Verdict::Different(applied) => {
                 different.push(shard.to_string());
@@ -137,6 +143,10 @@ fn judge(shards: &BTreeMap<u16, Comparison>) -> (String, Vec<String>) {
     if !unseen.is_empty() {
         let shards = unseen.join(", ");
         problems.push(format!("not compared, for want of a calm moment: the shards {shards}"));
+    }
+    if !alone.is_empty() {
+        let shards = alone.join(", ");
+        problems.push(format!("not compared, for want of a second replica: the shards {shards}"));
     }
     (table.render(), problems)
 }
@@ -200,8 +210,18 @@ mod tests {
         let replicas =
             vec![replica(1, 5, "x", RoleView::Leader), replica(2, 5, "y", RoleView::Follower)];
         take(&mut shards, &ReplicasView { replicas, unanswered: vec![] });
-        let (table, problems) = judge(&shards);
+        let (table, problems) = judge(&shards, true);
         assert!(table.contains("DIFFERENT"), "{table}");
         assert_eq!(problems, vec!["replicas differ on the shards 0".to_owned()]);
+    }
+
+    #[test]
+    fn one_replica_is_no_comparison_unless_there_is_no_other() {
+        let mut shards = BTreeMap::new();
+        let replicas = vec![replica(1, 5, "x", RoleView::Leader)];
+        take(&mut shards, &ReplicasView { replicas, unanswered: vec![] });
+        assert_eq!(judge(&shards, true).1, Vec::<String>::new());
+        let (table, problems) = judge(&shards, false);
+        assert!(!table.contains("same") && problems.len() == 1, "{table}");
     }
 }

@@ -257,6 +257,21 @@ fn a_demo_that_is_to_stay_up_outlives_its_first_node_during_the_load() {
 }
 
 #[test]
+fn a_demo_whose_node_dies_while_another_stops_fails() {
+    let demo = Demo::start();
+    let first = demo.nodes[0];
+    let status = || std::fs::read_to_string(format!("/proc/{first}/status")).expect("a process");
+    signal(first, libc::SIGSTOP);
+    wait_for("the first node stands still", || status().contains("State:\tT").then_some(()));
+    signal(demo.child.id(), libc::SIGTERM);
+    let pending = format!("ShdPnd:\t{:016x}", 1 << (libc::SIGTERM - 1));
+    wait_for("the first node is told to stop", || status().contains(&pending).then_some(()));
+    signal(demo.nodes[1], libc::SIGKILL);
+    signal(first, libc::SIGCONT);
+    assert_eq!(demo.end().0, Some(1));
+}
+
+#[test]
 fn a_demo_whose_nodes_refuse_a_setting_has_not_begun() {
     let _turn = turn();
     let demo = run(&["demo", "--exit", "--memory=1MiB", "--port", &port_base().to_string()]);

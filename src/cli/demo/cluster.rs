@@ -192,14 +192,16 @@ impl Cluster {
     }
 
     /// Stops the nodes one after another with SIGTERM, so that each but the last hands its
-    /// leaderships over. One that does not stop is killed and named.
+    /// leaderships over. One that does not stop is killed and named, as is one that crashes
+    /// meanwhile.
     pub async fn stop(&mut self) -> Vec<String> {
         let mut complaints = Vec::new();
-        for node in &mut self.nodes {
-            if node.look().is_some() {
-                continue;
+        let running =
+            self.nodes.iter_mut().filter_map(|node| node.look().is_none().then_some(node));
+        for node in running.collect::<Vec<_>>() {
+            if node.look().is_none() {
+                node.signal(libc::SIGTERM);
             }
-            node.signal(libc::SIGTERM);
             let deadline = Instant::now() + DRAIN_DEADLINE + STOP_DEADLINE + STOP_MARGIN;
             while node.look().is_none() && Instant::now() < deadline {
                 tokio::time::sleep(LOOK_PERIOD).await;

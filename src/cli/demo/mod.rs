@@ -84,10 +84,11 @@ async fn demonstrate(options: &DemoOptions) -> Result<(), CommandError> {
         _ = interruption.next() => vec!["the nodes were killed".to_owned()],
     };
     drop(cluster);
-    outcome?;
-    match complaints.is_empty() {
-        true => Ok(()),
-        false => Err(CommandError::Failed(complaints.join("; "))),
+    match outcome {
+        Ok(()) | Err(CommandError::Output(_)) if !complaints.is_empty() => {
+            Err(CommandError::Failed(complaints.join("; ")))
+        }
+        outcome => outcome,
     }
 }
 
@@ -107,16 +108,18 @@ async fn session(cluster: &mut Cluster, options: &DemoOptions) -> Result<(), Com
         if options.exit {
             cluster.check_alive()?;
         }
-        write!(out, "\n{}{}", leadership(cluster).await?, report.render())?;
+        // A reader that has gone is no failure, and must not hide one.
+        let written = write!(out, "\n{}{}", leadership(cluster).await?, report.render());
         if report.errors.protocol > 0 {
             let count = report.errors.protocol;
             return Err(CommandError::Failed(format!("{count} replies were wrong")));
         }
+        written?;
     } else {
         write!(out, "\n{}", leadership(cluster).await?)?;
     }
     if options.exit {
-        return Ok(());
+        return cluster.check_alive();
     }
     write!(out, "\n{}", directions(cluster))?;
     out.flush()?;
