@@ -30,7 +30,7 @@ use crate::cluster_map::ClusterMap;
 use crate::command::{Command, Reply, SetOptions, Value};
 use crate::error::{Class, Error};
 use crate::link::{Link, LinkState};
-use crate::map_source::fetch_map;
+use crate::map_source::{fetch_first_map, fetch_map};
 use crate::picker::{Picker, ReadFrom};
 use crate::wire::{ASKING, Answer, Protocol, Redirect, RedirectScope};
 
@@ -194,7 +194,7 @@ impl Client {
         if routed {
             let Options { seeds, access, read_from, .. } = &client.options;
             let mut turn = seeds.len() - 1;
-            client.map = fetch_map(seeds, &mut turn, access, *read_from, deadline)?;
+            client.map = fetch_first_map(seeds, &mut turn, access, *read_from, deadline)?;
             client.map_source = seeds.get(turn).cloned();
             client.map_fetched_at = Some(Instant::now());
         }
@@ -555,9 +555,9 @@ impl Client {
         };
         // After the deadline nothing is sent: it would only turn *not done* into *unknown*.
         let state = if now < batch.deadline {
-            link.drive(now, take)
+            link.drive(now, batch.deadline, take)
         } else if link.is_heard() {
-            link.listen(now, take)
+            link.listen(now, batch.deadline, take)
         } else {
             return;
         };

@@ -3,7 +3,7 @@
 
 use std::io::{self, IoSlice, Read, Write};
 use std::net::SocketAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
@@ -14,6 +14,9 @@ use crate::access::Access;
 use crate::address::{Address, first_reached};
 use crate::channel::{Channel, ChannelError, Ticket};
 use crate::wire::Answer;
+
+/// How long behind a deadline a link takes what has come. A peer that never stops is lost then.
+const RECEIVE_GRACE: Duration = Duration::from_secs(1);
 
 /// A connection, perhaps still being made.
 #[derive(Debug)]
@@ -126,7 +129,12 @@ impl Link {
 
     /// Sends and receives as far as that goes without waiting. Every answer goes to `take` as
     /// soon as it is whole, so that no more than one unfinished answer is kept.
-    pub fn drive(&mut self, now: Instant, take: impl FnMut(Ticket, Answer<'_>)) -> LinkState {
+    pub fn drive(
+        &mut self,
+        now: Instant,
+        deadline: Instant,
+        take: impl FnMut(Ticket, Answer<'_>),
+    ) -> LinkState {
         let sent = self.send(now);
         if !self.connected || matches!(sent, LinkState::NeverMade(_)) {
             return sent;
@@ -136,15 +144,20 @@ impl Link {
             self.silent_since = now;
         }
         // A peer that refuses more may have answered before: what it said comes first.
-        match self.listen(now, take) {
+        match self.listen(now, deadline, take) {
             LinkState::Alive => sent,
             ended => ended,
         }
     }
 
     /// Receives what has come to a link that is connected, and sends no request.
-    pub fn listen(&mut self, now: Instant, take: impl FnMut(Ticket, Answer<'_>)) -> LinkState {
-        match self.receive(now, take) {
+    pub fn listen(
+        &mut self,
+        now: Instant,
+        deadline: Instant,
+        take: impl FnMut(Ticket, Answer<'_>),
+    ) -> LinkState {
+        match self.receive(now, deadline.max(now) + RECEIVE_GRACE, take) {
             Ok(Received::Open) => LinkState::Alive,
             Ok(Received::Closed) | Err(ReceiveError::Socket) => LinkState::Lost,
             Err(ReceiveError::Channel(ChannelError::NoRoom(text))) => {
@@ -189,6 +202,7 @@ impl Link {
     fn receive(
         &mut self,
         now: Instant,
+        end: Instant,
         mut take: impl FnMut(Ticket, Answer<'_>),
     ) -> Result<Received, ReceiveError> {
         let mut chunk = [0; 64 << 10];
@@ -203,6 +217,9 @@ impl Link {
                     self.channel.receive(chunk.get(..received).unwrap_or_default());
                     while let Some((ticket, answer)) = self.channel.next_answer()? {
                         take(ticket, answer);
+                    }
+                    if Instant::now() >= end {
+                        return Ok(Received::Closed);
                     }
                 }
                 Transfer::WouldBlock => return Ok(Received::Open),

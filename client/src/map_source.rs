@@ -39,7 +39,28 @@ pub fn fetch_map(
     read_from: ReadFrom,
     deadline: Instant,
 ) -> Result<ClusterMap, Error> {
-    fetch_map_with(servers, turn, access, read_from, Patience { deadline, clock: Instant::now })
+    fetch_map_with(servers, turn, access, read_from, Patience::until(deadline))
+}
+
+/// The same for a client that has no map, and so nothing else to do. Where a round has failed
+/// slowly, all are asked again and given twice the time.
+pub(crate) fn fetch_first_map(
+    servers: &[Address],
+    turn: &mut usize,
+    access: &Access,
+    read_from: ReadFrom,
+    deadline: Instant,
+) -> Result<ClusterMap, Error> {
+    let mut patience = Patience::until(deadline);
+    loop {
+        let began = Instant::now();
+        let fetched = fetch_map_with(servers, turn, access, read_from, patience);
+        let now = Instant::now();
+        if fetched.is_ok() || now - began < patience.silence_max || now >= deadline {
+            return fetched;
+        }
+        patience.silence_max *= 2;
+    }
 }
 
 fn fetch_map_with(
@@ -81,7 +102,7 @@ pub fn check_read_from(
     deadline: Instant,
 ) -> Result<(), Error> {
     let Some(greeting) = read_from.greeting() else { return Ok(()) };
-    let reply = converse(address, access, &[greeting], Patience { deadline, clock: Instant::now })?;
+    let reply = converse(address, access, &[greeting], Patience::until(deadline))?;
     let Some(text) = reply.strip_prefix(b"-") else { return Ok(()) };
     Err(refusal(String::from_utf8_lossy(text.trim_ascii_end()).into_owned(), &reply))
 }
@@ -220,14 +241,19 @@ impl Write for Timed {
 #[derive(Clone, Copy)]
 struct Patience {
     deadline: Instant,
+    silence_max: Duration,
     /// The system's clock, except in tests, where a long way must take no time.
     clock: fn() -> Instant,
 }
 
 impl Patience {
+    fn until(deadline: Instant) -> Self {
+        Patience { deadline, silence_max: SILENCE_MAX, clock: Instant::now }
+    }
+
     /// The time that the next step may take.
     fn left(self) -> io::Result<Duration> {
-        let left = self.deadline.saturating_duration_since((self.clock)()).min(SILENCE_MAX);
+        let left = self.deadline.saturating_duration_since((self.clock)()).min(self.silence_max);
         if left.is_zero() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(left) }
     }
 }
@@ -256,7 +282,8 @@ mod tests {
             let reply = b"*1\r\n*3\r\n:0\r\n:16383\r\n*2\r\n$1\r\na\r\n:1\r\n";
             stream.write_all(reply).expect("sent");
         });
-        let patience = Patience { deadline: Instant::now() + Duration::from_secs(60), clock };
+        let patience =
+            Patience { clock, ..Patience::until(Instant::now() + Duration::from_secs(60)) };
         let map = fetch_map_with(&servers, &mut 0, &Access::default(), ReadFrom::Leader, patience);
         assert_eq!(map.expect("a map").slots_uncovered(), 0);
     }

@@ -251,8 +251,10 @@ fn a_lost_connection_leaves_writes_unknown_and_repeats_reads() {
 
 #[test]
 fn silence_ends_at_the_deadline_by_class_and_its_late_reply_is_not_mistaken() {
-    let server = serve(|arguments| match arguments.get(1).map(String::as_str) {
-        Some("silent") => Act::Ignore,
+    let silence = Arc::new(Mutex::new(()));
+    let (held, shared) = (silence.lock().expect("a lock"), Arc::clone(&silence));
+    let server = serve(move |arguments| match arguments.get(1).map(String::as_str) {
+        Some("silent") => shared.lock().map_or(Act::Close, |_| bulk("late")),
         _ => bulk("own"),
     });
     let options = Options { routing: Routing::Direct, ..Options::new(vec![server]) };
@@ -267,7 +269,35 @@ fn silence_ends_at_the_deadline_by_class_and_its_late_reply_is_not_mistaken() {
     let classes: Vec<Class> =
         outcomes[1..].iter().filter_map(|o| o.as_ref().err().map(Error::class)).collect();
     assert_eq!(classes, [Class::NotDone, Class::Unknown]);
+    drop(held);
     assert_eq!(client.get(b"heard").expect("a value").expect("a hit").bytes, b"own");
+}
+
+#[test]
+fn a_peer_that_never_stops_saying_nothing_holds_no_call_for_ever() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let server = listener.local_addr().expect("an address").into();
+    std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept().expect("a connection");
+        let pushes = b">0\r\n".repeat(1 << 20);
+        while stream.write_all(&pushes).is_ok() {}
+    });
+    let (done, is_done) = std::sync::mpsc::channel();
+    let mut client = short(Options { routing: Routing::Direct, ..Options::new(vec![server]) });
+    std::thread::spawn(move || done.send(client.get(b"key").is_err()));
+    assert_eq!(is_done.recv_timeout(Duration::from_secs(30)), Ok(true));
+}
+
+#[test]
+fn a_first_map_is_asked_for_again_while_there_is_time() {
+    let asked = AtomicUsize::new(0);
+    let leader = serve(|_| bulk("own"));
+    let seed = serve(move |_| match asked.fetch_add(1, Ordering::Relaxed) {
+        0 => Act::Ignore,
+        _ => slots(&[&leader]),
+    });
+    let options = Options { deadline: Duration::from_secs(60), ..Options::new(vec![seed]) };
+    assert_eq!(Client::connect(options).expect("a map").cluster_map().slots_uncovered(), 0);
 }
 
 #[test]
