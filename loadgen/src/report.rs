@@ -190,9 +190,12 @@ pub struct ThreadUse {
 }
 
 impl ThreadUse {
-    /// A thread that was measured for less than `measured_ns_min` counts as idle for the rest.
-    fn of(summary: &Summary, measured_ns_min: u64) -> ThreadUse {
-        let measured_ns = summary.measured_ns.max(measured_ns_min).max(1) as f64;
+    /// A thread that was measured for less than `measured_ns_min` counts as idle for the rest. What
+    /// it had beyond `load_ns` it has waited for lost replies.
+    fn of(summary: &Summary, measured_ns_min: u64, load_ns: u64) -> ThreadUse {
+        let busy_ns = summary.cpu.total_ns() + summary.cpu.waited_ns;
+        let measured_ns = summary.measured_ns.min(load_ns.max(busy_ns));
+        let measured_ns = measured_ns.max(measured_ns_min).max(1) as f64;
         ThreadUse {
             cpu: summary.cpu.total_ns() as f64 / measured_ns,
             waited: summary.cpu.waited_ns as f64 / measured_ns,
@@ -597,6 +600,22 @@ impl Report {
         for row in self.seconds.iter_mut().filter(|row| row.start_s >= end_s) {
             row.phase = "drain".into();
         }
+        // A stage that the servers did not survive is a finding.
+        if self.gave_up {
+            return;
+        }
+        while let [.., former, last] = &mut self.stage_sums[..]
+            && last.start_ns >= end_ns
+        {
+            former.failed += last.failed;
+            self.stage_sums.pop();
+        }
+        if let Some(last) = self.stage_sums.last_mut()
+            && (last.start_ns + 1..last.end_ns).contains(&end_ns)
+        {
+            last.offered *= (end_ns - last.start_ns) as f64 / (last.end_ns - last.start_ns) as f64;
+            last.end_ns = end_ns;
+        }
     }
 
     fn generator(&self, summaries: &[Summary]) -> Generator {
@@ -606,8 +625,10 @@ impl Report {
         // The few requests of a thread that has ended long before the others limit nothing.
         let longest_ns = summaries.iter().map(|summary| summary.measured_ns).max().unwrap_or(0);
         let measured_ns_min = longest_ns.min((MEASURED_S_MIN * 1e9) as u64);
-        let threads: Vec<_> =
-            summaries.iter().map(|summary| ThreadUse::of(summary, measured_ns_min)).collect();
+        // Who gave up has gone on sending while nothing came.
+        let load_ns = if self.gave_up { longest_ns } else { self.measured_ns };
+        let thread = |summary| ThreadUse::of(summary, measured_ns_min, load_ns);
+        let threads: Vec<_> = summaries.iter().map(thread).collect();
         let due = self.all.count + counts.failed();
         Generator {
             cpu_ns_per_operation: per_operation(summaries.iter().map(|s| s.cpu.total_ns()).sum()),
@@ -842,6 +863,27 @@ mod tests {
         let brief = Summary { measured_ns: 1_000_000, ..summary(1_000_000, 0) };
         let report = report(&[summary(1000, 0), brief], &second());
         assert!(!report.generator.is_bottleneck, "{:?}", report.generator);
+    }
+
+    #[test]
+    fn the_wait_for_a_lost_reply_hides_no_bottleneck_and_is_no_stage() {
+        let address = "127.0.0.1:1".parse().expect("an address");
+        let mut report = Report::new(&Options::new(vec![address], Mode::Resp));
+        report.setting.shape = Some("steps".into());
+        for (number, stage) in [(0, 0), (1, 0), (2, 1)] {
+            let mut interval = second();
+            if number > 0 {
+                interval = Interval::new(Phase::Measured, number * SECOND_NS);
+                interval.end_ns = (number + 1) * SECOND_NS;
+            }
+            let mut second = Second::merge(&[&interval], SystemTime::UNIX_EPOCH).expect("a second");
+            second.offered = Some(1000.0);
+            report.add(&second, stage);
+        }
+        report.finish(&[Summary { measured_ns: 3 * SECOND_NS, ..summary(SECOND_NS, 0) }]);
+        assert!(report.generator.is_bottleneck, "{:?}", report.generator);
+        let rates: Vec<_> = report.stages.iter().map(|stage| (stage.offered, stage.rate)).collect();
+        assert_eq!(rates, [(1000.0, 1000.0)]);
     }
 
     #[test]
