@@ -18,8 +18,9 @@ const BATCHES: [(usize, usize); 4] = [(1, 1_024), (16, 256), (256, 32), (1_024, 
 fn main() {
     for nodes in [3, 1] {
         for durability in [Durability::Memory, Durability::Fsync] {
-            let mut cluster = Cluster::start(Shape { nodes, durability });
             for (commands, turns) in BATCHES {
+                // One log for all cases would grow until a checkpoint falls into one of them.
+                let mut cluster = Cluster::start(Shape { nodes, durability });
                 let mut run = |asked, measured| {
                     warm(&mut cluster, asked, commands);
                     measure(&mut cluster, (asked, commands), turns, measured);
