@@ -16,7 +16,7 @@
 
 use bytes::Bytes;
 
-use crate::collections::Kind;
+use crate::collections::{Kind, SparsenessProbe};
 use crate::ids::{Address, CoreIndex, Eviction, Index, Millis, Nanos, NodeId, ShardId, Term};
 use crate::placement::Placement;
 use crate::reply::Replies;
@@ -123,6 +123,9 @@ pub struct CoreConfig {
     /// A core that keeps requests waiting for longer gives its leaderships to far quicker ones;
     /// zero if it never does. Default [`LEADER_DELAY_MAX`].
     pub leader_delay_max: Nanos,
+    /// What the process's allocator knows of its pages. It changes where long collections lie in
+    /// memory, and nothing that they hold.
+    pub is_sparse: SparsenessProbe,
     /// Random seed: from the operating system in production, fixed in the simulator.
     pub seed: u64,
 }

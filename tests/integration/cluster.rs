@@ -155,6 +155,12 @@ impl Cluster {
         self.nodes[usize::from(node) - 1].as_ref().expect("a running node").id() as i32
     }
 
+    pub fn resident_bytes(&self, node: u16) -> u64 {
+        let path = format!("/proc/{}/statm", self.process_id(node));
+        let statm = std::fs::read_to_string(path).expect("the process runs");
+        statm.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).expect("pages") * 4096
+    }
+
     /// SIGSTOP; returns when all threads of the node have stopped. One of them takes the signal and
     /// then stops the others, which go on answering until it has had a CPU.
     pub fn freeze(&self, node: u16) {

@@ -184,3 +184,25 @@ fn a_core_does_not_sleep_between_the_turns_that_a_pipeline_takes() {
         sleeps(&cluster, 1) - before < TURNS / 4
     });
 }
+
+#[test]
+fn a_few_lists_that_stay_do_not_keep_the_memory_of_those_that_have_gone() {
+    const LISTS: usize = 16_000;
+    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() });
+    let mut client = cluster.resp(1, 7400);
+    let element = "e".repeat(1_900);
+    for list in 0..LISTS {
+        let push = format!("RPUSH {list} {element} {element} {element} {element}");
+        assert_eq!(client.command(&push), Value::Integer(4));
+    }
+    let full = cluster.resident_bytes(1);
+    // Each page of the allocator has parts of eight lists or so.
+    for list in (0..LISTS).filter(|list| list % 5 != 0) {
+        assert_eq!(client.command(&format!("DEL {list}")), Value::Integer(1));
+    }
+    let is_back = || cluster.resident_bytes(1) + (64 << 20) < full;
+    cluster.wait("64 of 100 MB go back to the system", START_DEADLINE, is_back);
+    for list in (0..LISTS).step_by(5) {
+        assert_eq!(client.command(&format!("LINDEX {list} 3")).text(), element);
+    }
+}

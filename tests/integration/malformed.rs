@@ -118,12 +118,7 @@ fn assert_alive(cluster: &Cluster) {
 #[test]
 fn announced_lengths_take_no_memory_and_slow_input_is_not_for_ever() {
     let cluster = Cluster::start(Shape { nodes: 1, shards: 4, ..Shape::default() });
-    let resident = |cluster: &Cluster| {
-        let path = format!("/proc/{}/statm", cluster.process_id(1));
-        let statm = std::fs::read_to_string(path).expect("the process runs");
-        statm.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).expect("pages") * 4096
-    };
-    let before = resident(&cluster);
+    let before = cluster.resident_bytes(1);
     let mut open = Vec::new();
     for _ in 0..200 {
         let mut stream = TcpStream::connect(cluster.socket(1, 7400)).expect("accepted");
@@ -136,7 +131,7 @@ fn announced_lengths_take_no_memory_and_slow_input_is_not_for_ever() {
         open.push(stream);
     }
     assert_alive(&cluster);
-    let grown = resident(&cluster).saturating_sub(before);
+    let grown = cluster.resident_bytes(1).saturating_sub(before);
     println!("400 connections that announce a mebibyte each: {} KiB grown", grown >> 10);
     assert!(grown < 64 << 20, "{grown} bytes for announcements");
 }

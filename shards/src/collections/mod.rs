@@ -29,7 +29,10 @@ mod tests;
 pub use call::{Action, Call};
 pub(crate) use keyed::float_sum;
 pub use packed::{Elements, push_absent, push_element, push_scored};
-pub(crate) use segmented::{DELIVERED_MAX, PACKED_BYTES_MAX, Segment, Segmented};
+pub use segmented::SparsenessProbe;
+pub(crate) use segmented::{
+    DELIVERED_MAX, PACKED_BYTES_MAX, Progress, Relocation, Segment, Segmented,
+};
 pub use sorted_set::{Bound, score_and_name};
 pub use stream::{DeliveredAt, Delivery, Kept, StreamId, Trimming};
 

@@ -86,6 +86,7 @@ use super::journal::Journal;
 use super::lease::Lease;
 use super::reads::{ReadBatch, Reads};
 use super::{Courier, Origin, Parcel, SplitMix};
+use crate::collections::SparsenessProbe;
 use crate::command::is_encoded_claiming;
 use crate::contract::{CoreConfig, Durability, Event, LeaderView, Now};
 use crate::defect::{self, Defect};
@@ -133,6 +134,7 @@ pub struct Replica {
     raw: RawNode<RaftLog>,
     log: RaftLog,
     store: Box<Store>,
+    is_sparse: SparsenessProbe,
     clock: ShardClock,
     timekeeping: Timekeeping,
     applied: (Index, Term),
@@ -348,6 +350,7 @@ impl Replica {
             replication,
             nodes,
             election_ticks,
+            is_sparse: config.is_sparse,
             formation,
             recorded: raw.raft.hard_state(),
             durable_term: Term(raw.raft.term),
@@ -612,6 +615,7 @@ impl Replica {
         self.tick_touches(courier);
         self.store.free_some();
         self.store.compact_at_tick();
+        self.store.relocate_collections(self.is_sparse);
         self.expire(now.monotonic, courier);
         if self.raw.raft.raft_log.committed >= WRITABLE_INDEX_MAX {
             self.gathered_bytes_max = 0;

@@ -6,11 +6,14 @@
 //! moves for each that is gone, what stays unused comes to a fifth of what they all took. A store
 //! that nobody writes to goes on with the ticks.
 //!
+//! Long collections are the allocator's, and are [moved](Store::relocate_collections) on its word.
+//!
 //! Nothing of this shows in the state, so replicas need not do it alike.
 
 use super::policy::Policy as _;
 use super::table::Keys as _;
 use super::{Store, StoredKeys};
+use crate::collections::SparsenessProbe;
 
 /// Entries that may be moved in any round: four times as many as it removes itself.
 const MOVED_ENTRIES_MIN: usize = 256;
@@ -54,6 +57,21 @@ impl Store {
     /// Whether there may be anything to do at a tick.
     pub fn may_be_sparse(&self) -> bool {
         self.entries.may_be_sparse() || self.parting.capacity() > ANSWER_BYTES_KEPT
+    }
+
+    /// Moves some parts of long collections off the allocator's sparse pages, if enough of them has
+    /// changed. It takes some milliseconds at most.
+    #[inline]
+    pub fn relocate_collections(&mut self, is_sparse: SparsenessProbe) {
+        if self.entries.is_relocation_due() {
+            self.entries.relocate_collections(is_sparse);
+        }
+    }
+
+    /// Says that another thread goes on with the store than has filled it. The allocator knows only
+    /// how full a thread's own pages are, so every part of a long collection will move once.
+    pub(crate) fn hand_over(&mut self) {
+        self.entries.relocate_all_collections();
     }
 
     /// A round: moves some entries out of sparse pages, and some blocks out of sparse chunks.

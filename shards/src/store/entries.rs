@@ -18,9 +18,8 @@ use super::arena::{Address, Arena, ITEM_BYTES_MAX};
 use super::blocks::Blocks;
 use super::digest;
 use super::prefetch::{LINE_BYTES, prefetch_at};
-use crate::collections::Segmented;
 use crate::ids::Version;
-use hashbrown::HashMap;
+use segmented::CollectionTable;
 
 /// The deadline of an entry without one.
 pub(super) const NO_DEADLINE: u64 = u64::MAX;
@@ -196,9 +195,7 @@ fn are_equal(one: &[u8], other: &[u8]) -> bool {
 pub(super) struct Entries {
     arena: Arena,
     blocks: Blocks,
-    /// Collections in segments, by their names. Each has hundreds of bytes, which free places of
-    /// the map would have as well.
-    collections: HashMap<Version, Box<Segmented>, ahash::RandomState>,
+    collections: CollectionTable,
     /// The epoch of most versions, which their items need not keep: that of the first entry.
     epoch: Option<u64>,
 }
@@ -215,7 +212,7 @@ impl Entries {
     }
 
     fn of(arena: Arena, blocks: Blocks) -> Self {
-        Entries { arena, blocks, collections: segmented::no_collections(), epoch: None }
+        Entries { arena, blocks, collections: CollectionTable::default(), epoch: None }
     }
 
     #[inline]
@@ -688,9 +685,9 @@ impl Entries {
         self.arena.pages()
     }
 
-    /// Whether there may be entries or blocks to move.
+    /// Whether there may be entries, blocks or parts of collections to move.
     pub fn may_be_sparse(&self) -> bool {
-        self.arena.may_be_sparse() || self.blocks.is_sparse()
+        self.arena.may_be_sparse() || self.blocks.is_sparse() || self.is_relocation_due()
     }
 
     /// Moves some blocks to where they leave less unused.

@@ -142,7 +142,7 @@ impl Retired {
             let Some(collection) = self.collections.front_mut() else {
                 let Some(flushed) = self.flushed.front_mut() else { return };
                 match flushed.next() {
-                    Some(collection) => self.collections.push_back(*collection),
+                    Some((_, collection)) => self.collections.push_back(*collection),
                     None => drop(self.flushed.pop_front()),
                 }
                 budget -= 1;

@@ -474,7 +474,9 @@ fn restore_store(checkpoint: &Checkpoint<'_>, settings: StoreSettings) -> Result
         true => restorer.finish_damaged(),
         false => restorer.finish(),
     };
-    restored.map_err(|error| error.to_string())
+    let mut store = restored.map_err(|error| error.to_string())?;
+    store.hand_over();
+    Ok(store)
 }
 
 impl RecoveredReplica {

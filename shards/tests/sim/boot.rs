@@ -61,6 +61,7 @@ impl World {
             window_bytes_min: options.window_bytes_min,
             arrears_bytes_min: options.arrears_bytes_min,
             calm_ticks_max: options.calm_ticks_max,
+            is_sparse: |_| true,
             leader_delay_max: Nanos(options.leader_delay_max),
             seed: seed ^ u64::from(core.0),
         }

@@ -15,6 +15,7 @@
 //! segments on every replica. A refused call has changed nothing.
 
 mod groups;
+mod relocation;
 mod segment;
 mod sequence;
 mod stream;
@@ -23,6 +24,8 @@ mod tallies;
 mod tests;
 
 pub(crate) use groups::DELIVERED_MAX;
+pub use relocation::SparsenessProbe;
+pub(crate) use relocation::{Progress, Relocation};
 pub(crate) use segment::Segment;
 
 use std::cmp::Ordering;

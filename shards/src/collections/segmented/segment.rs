@@ -10,6 +10,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::super::packed::{COUNT_BYTES, Packed};
+use super::SparsenessProbe;
 use crate::store::{absorb, hash_bytes};
 
 /// What a segment counts for beside its bytes, and the share of them that is lost to rounding.
@@ -73,6 +74,16 @@ impl Segment {
         body[span.start..][..added.len()].copy_from_slice(added);
         self.hash = seal(&mut bytes[..length], count);
         (self.length, self.count) = (length as u32, count as u32);
+    }
+
+    /// Moves its bytes if they lie on a sparse page and are not shared. Says whether it did.
+    pub(super) fn relocate(&mut self, is_sparse: SparsenessProbe) -> bool {
+        // The count lies with the bytes, which are in none of the processor's caches.
+        let moves = is_sparse(&self.room[0]) && Arc::strong_count(&self.room) == 1;
+        if moves {
+            self.room = Arc::from(&self.room[..]);
+        }
+        moves
     }
 
     /// The packed collection.

@@ -13,6 +13,8 @@
 //! Invariants: no segment and no group is empty; counts, bytes and sum are those of the segments;
 //! by name, the first key is zero, keys rise, and names with equal hashes are in one segment.
 
+mod relocation;
+
 use std::ops::Range;
 use std::sync::Arc;
 

@@ -111,6 +111,7 @@ impl Store {
         let searched = searched + collection.passed_bytes() - passed;
         let reference = Reference::to(collection, reference.name);
         self.bytes = self.bytes - before + after;
+        self.entries.note_collection_change(before.abs_diff(after));
         self.handled_bytes += written + (call.elements.bytes().len() + TOUCHED_BYTES) as u64;
         self.handled_bytes += searched.max(before.abs_diff(after));
         let changed = match changed {

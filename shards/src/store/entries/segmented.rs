@@ -6,12 +6,14 @@
 //!
 //! Invariant: every reference leads to a collection with its sum, and every collection has one.
 
+use std::any::Any;
+
 use super::{Entries, Entry};
 use ahash::RandomState;
-use hashbrown::HashMap;
-use hashbrown::hash_map::IntoValues;
+use hashbrown::HashTable;
+use hashbrown::hash_table::IntoIter;
 
-use crate::collections::{Kind, Segmented};
+use crate::collections::{Kind, Progress, Relocation, Segmented, SparsenessProbe};
 use crate::ids::Version;
 use crate::store::arena::Address;
 
@@ -22,13 +24,29 @@ pub(in crate::store) const REFERENCE_BYTES: usize = 28;
 /// The map of collections shrinks when no more than one in so many of its places is taken.
 const SPARSE_SHARE: usize = 8;
 
-/// Collections that are not needed any more.
-pub(in crate::store) type Collections = IntoValues<Version, Box<Segmented>>;
+/// Names are nobody's choice, so any seeds do.
+const HASHER: RandomState = RandomState::with_seeds(5, 6, 7, 8);
 
-/// A place for collections, without any.
-pub(super) fn no_collections() -> HashMap<Version, Box<Segmented>, RandomState> {
-    // Names are nobody's choice, so any seeds do.
-    HashMap::with_hasher(RandomState::with_seeds(5, 6, 7, 8))
+/// A collection with its name. It has hundreds of bytes, which free places would have as well.
+type Named = (Version, Box<Segmented>);
+
+/// Collections that are not needed any more.
+pub(in crate::store) type Collections = IntoIter<Named>;
+
+/// The collections of a store, and the search for their parts on sparse pages.
+#[derive(Debug, Default)]
+pub(super) struct CollectionTable {
+    table: HashTable<Named>,
+    relocation: Relocation,
+    /// The place of the table that the search has come to.
+    bucket: usize,
+    progress: Progress,
+    /// Whether all parts move, until the search has come to the end of the table.
+    moves_all: bool,
+}
+
+fn hash_of((name, _): &Named) -> u64 {
+    HASHER.hash_one(name)
 }
 
 /// The value of an entry whose collection is in segments.
@@ -104,34 +122,85 @@ impl Entries {
 
     /// The collection that a reference names; `None` if the reference is damaged.
     #[inline]
-    pub fn collection(&self, reference: Reference) -> Option<&Segmented> {
-        self.collections.get(&reference.name).map(Box::as_ref)
+    pub fn collection(&self, Reference { name, .. }: Reference) -> Option<&Segmented> {
+        let found = self.collections.table.find(HASHER.hash_one(name), |named| named.0 == name);
+        found.map(|(_, collection)| &**collection)
     }
 
     /// The same, to be changed.
     #[inline]
-    pub fn collection_mut(&mut self, reference: Reference) -> Option<&mut Segmented> {
-        self.collections.get_mut(&reference.name).map(Box::as_mut)
+    pub fn collection_mut(&mut self, Reference { name, .. }: Reference) -> Option<&mut Segmented> {
+        let found = self.collections.table.find_mut(HASHER.hash_one(name), |named| named.0 == name);
+        found.map(|(_, collection)| &mut **collection)
     }
 
     /// Adds a collection, to which there will be a reference. Returns the one that had its name,
     /// which only happens where something is damaged.
     pub fn add_collection(&mut self, name: Version, collection: Segmented) -> Option<Segmented> {
-        self.collections.insert(name, Box::new(collection)).map(|former| *former)
+        let (table, hash) = (&mut self.collections.table, HASHER.hash_one(name));
+        if let Some((_, former)) = table.find_mut(hash, |named| named.0 == name) {
+            return Some(std::mem::replace(former, collection));
+        }
+        table.insert_unique(hash, (name, Box::new(collection)), hash_of);
+        None
     }
 
     /// Takes a collection out to which there is no reference any more.
-    pub fn take_collection(&mut self, reference: Reference) -> Option<Segmented> {
-        let taken = self.collections.remove(&reference.name)?;
-        if self.collections.capacity() > SPARSE_SHARE * self.collections.len().max(16) {
-            self.collections.shrink_to(2 * self.collections.len());
+    pub fn take_collection(&mut self, Reference { name, .. }: Reference) -> Option<Segmented> {
+        let table = &mut self.collections.table;
+        let found = table.find_entry(HASHER.hash_one(name), |named| named.0 == name).ok()?;
+        let ((_, taken), _) = found.remove();
+        if table.capacity() > SPARSE_SHARE * table.len().max(16) {
+            table.shrink_to(2 * table.len(), hash_of);
         }
+        self.note_collection_change(taken.accounted_bytes());
         Some(*taken)
     }
 
     /// Takes all out, of entries that are not needed any more.
     pub fn take_collections(&mut self) -> Collections {
-        std::mem::replace(&mut self.collections, no_collections()).into_values()
+        std::mem::take(&mut self.collections).table.into_iter()
+    }
+
+    /// Notes that a collection has grown or shrunk by so many bytes.
+    #[inline]
+    pub fn note_collection_change(&mut self, bytes: u64) {
+        self.collections.relocation.note_change(bytes);
+    }
+
+    /// Whether collections have changed enough for a round of [`Self::relocate_collections`].
+    #[inline]
+    pub fn is_relocation_due(&self) -> bool {
+        self.collections.relocation.is_due()
+    }
+
+    /// Lets the search move every part once.
+    pub fn relocate_all_collections(&mut self) {
+        self.collections.moves_all = !self.collections.table.is_empty();
+    }
+
+    /// Goes on through the collections for a round, and moves what lies on sparse pages.
+    pub fn relocate_collections(&mut self, is_sparse: SparsenessProbe) {
+        let CollectionTable { table, relocation, bucket, progress, moves_all } =
+            &mut self.collections;
+        if table.is_empty() {
+            (*relocation, *moves_all) = (Relocation::default(), false);
+            return;
+        }
+        relocation.begin_round();
+        while relocation.goes_on() {
+            let is_sparse = if *moves_all { |_: &dyn Any| true } else { is_sparse };
+            if let Some((_, collection)) = table.get_bucket_mut(*bucket)
+                && !collection.relocate(progress, relocation, is_sparse)
+            {
+                return;
+            }
+            relocation.pass(size_of::<Named>(), false);
+            (*bucket, *progress) = (*bucket + 1, Progress::default());
+            if *bucket >= table.num_buckets() {
+                (*bucket, *moves_all) = (0, false);
+            }
+        }
     }
 
     /// The collection of an entry, if it is in segments, as it is now: it shares them with the one
@@ -143,7 +212,8 @@ impl Entries {
     /// What all collections in segments count for, and how many there are. Each is checked, for
     /// tests.
     pub fn check_collections(&self) -> (u64, usize) {
-        self.collections.values().for_each(|collection| collection.check());
-        (self.collections.values().map(|one| one.accounted_bytes()).sum(), self.collections.len())
+        let all = || self.collections.table.iter().map(|(_, collection)| collection);
+        all().for_each(|collection| collection.check());
+        (all().map(|collection| collection.accounted_bytes()).sum(), all().len())
     }
 }

@@ -3,13 +3,15 @@
 //! compares stores that applied the same log; `snapshots` takes and restores them in pieces;
 //! `collected` is about hashes, lists and sets, `scans` goes through all keys, `stages` is about
 //! values in parts, `streams` about entries and groups, `touches` about reads that count as uses,
-//! `transactions` about commands that belong together, `warm` about keys looked up ahead.
+//! `transactions` about commands that belong together, `warm` about keys looked up ahead,
+//! `relocation` about collections that move in memory.
 
 mod collected;
 mod limits;
 mod model;
 mod parts;
 mod random;
+mod relocation;
 mod replicas;
 mod scans;
 mod semantics;
