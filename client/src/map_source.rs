@@ -56,7 +56,11 @@ pub(crate) fn fetch_first_map(
         let began = Instant::now();
         let fetched = fetch_map_with(servers, turn, access, read_from, patience);
         let now = Instant::now();
-        if fetched.is_ok() || now - began < patience.silence_max || now >= deadline {
+        let is_final = matches!(
+            fetched,
+            Ok(_) | Err(Error::NotAdmitted { .. } | Error::Refused { transient: false, .. })
+        );
+        if is_final || now - began < patience.silence_max || now >= deadline {
             return fetched;
         }
         patience.silence_max *= 2;

@@ -289,6 +289,14 @@ fn a_peer_that_never_stops_saying_nothing_holds_no_call_for_ever() {
 }
 
 #[test]
+fn a_silent_seed_does_not_hide_that_another_wants_a_password() {
+    let strict = serve(|_| Act::Say("-NOAUTH Authentication required.\r\n".into()));
+    let seeds = vec![serve(|_| Act::Ignore), strict];
+    let options = Options { deadline: Duration::from_secs(20), ..Options::new(seeds) };
+    assert!(matches!(Client::connect(options), Err(Error::NotAdmitted { .. })));
+}
+
+#[test]
 fn a_first_map_is_asked_for_again_while_there_is_time() {
     let asked = AtomicUsize::new(0);
     let leader = serve(|_| bulk("own"));
