@@ -266,7 +266,7 @@ fn engine_config(config: &NodeConfig, core: CoreIndex) -> Result<CoreConfig, Sta
         window_bytes_min: WINDOW_BYTES_MIN,
         arrears_bytes_min: ARREARS_BYTES_MIN,
         calm_ticks_max: CALM_TICKS_MAX,
-        is_sparse: crate::process::is_on_sparse_page,
+        heap: crate::process::HEAP,
         leader_delay_max: nanos(config.leader_delay_max),
         seed: startup::random()?,
     })

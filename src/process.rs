@@ -5,8 +5,14 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// A page of the allocator is sparse if no more than so many per cent of it are in use.
-const SPARSE_PERCENT_MAX: usize = 80;
+use shards::collections::Heap;
+
+/// The allocator, for engines that move long collections off its sparse pages. Without that those
+/// came to take twice their memory (ADR 91).
+pub const HEAP: Heap = Heap { used_percent, note_leaving: keep_gaps_open };
+
+/// The allocator only says whether no more than so many per cent of a page are in use.
+const USED_PERCENT_STEPS: [u8; 6] = [80, 60, 40, 20, 10, 5];
 /// Bytes of address space that give up huge pages together. Each such stretch may become a mapping
 /// of its own, of which a process has 65,530.
 const STRETCH_BYTES: usize = 16 << 20;
@@ -30,31 +36,25 @@ pub fn give_memory_back() {
     unsafe { libmimalloc_sys::mi_collect(false) };
 }
 
-/// Whether something lies on a sparse page of the allocator, other than the one that it is filling.
-/// If so, gaps that open around it will stay open. Without either, long collections came to take
-/// twice their memory (ADR 91).
-pub fn is_on_sparse_page(part: &dyn Any) -> bool {
+/// The lowest of the steps that the use of a part's page does not exceed. It is 100 above them, and
+/// for the page that the allocator is filling.
+fn used_percent(part: &dyn Any) -> u8 {
     let place = std::ptr::from_ref(part).cast::<libc::c_void>().cast_mut();
-    // SAFETY: it only reads the header of a page, which the borrowed part keeps from being freed,
-    // and follows no pointer there. Behind a restart the page may be another thread's. Then its
-    // counts may be out of date, and a wrong answer costs a copy or spares one.
-    let is_sparse = unsafe {
-        libmimalloc_sys::mi_unsafe_heap_page_is_under_utilized(
-            std::ptr::null_mut(),
-            place,
-            SPARSE_PERCENT_MAX,
-        )
+    // SAFETY: it only reads some words of a page's header, which the borrowed part keeps from being
+    // freed, and follows no pointer there. It is meant for pages that no other thread changes,
+    // which cannot be known here. Where one does, the answer is out of date, and costs a copy or
+    // spares one: what it divides by is not zero while a part is in use.
+    let is_at_most = |percent: &u8| unsafe {
+        let any_heap = std::ptr::null_mut();
+        libmimalloc_sys::mi_unsafe_heap_page_is_under_utilized(any_heap, place, (*percent).into())
     };
-    if is_sparse {
-        keep_gaps_open(place.addr());
-    }
-    is_sparse
+    USED_PERCENT_STEPS.into_iter().take_while(is_at_most).last().unwrap_or(100)
 }
 
 /// The allocator asks for huge pages, and within minutes the kernel makes a whole one of any 2 MiB
-/// in which a page is still in use. Those that are whole stay as they are.
-fn keep_gaps_open(address: usize) {
-    let start = address / STRETCH_BYTES * STRETCH_BYTES;
+/// in which a page is still in use. Not so around this part. Those that are whole stay as they are.
+fn keep_gaps_open(part: &dyn Any) {
+    let start = std::ptr::from_ref(part).addr() / STRETCH_BYTES * STRETCH_BYTES;
     if STRETCHES.with_borrow_mut(|stretches| stretches.insert(start)) {
         let start = std::ptr::without_provenance_mut(start);
         // SAFETY: this advice changes no byte and no permission, whoever has the addresses. It
@@ -98,10 +98,12 @@ mod tests {
             parts.iter().map(|part| address(part) >> 16).collect::<BTreeSet<_>>().len()
         };
         let mut parts: Vec<_> = (0..10_000).map(|_| Box::new([0; 2_000])).collect();
-        assert!(parts.iter().filter(|part| is_on_sparse_page(&***part)).count() < 1_000);
+        assert!(parts.iter().filter(|part| used_percent(&***part) < 100).count() < 1_000);
         parts = parts.into_iter().step_by(10).collect();
+        assert!(parts.iter().filter(|part| used_percent(&***part) <= 20).count() > 900);
         let (before, mut former) = (pages(&parts), None);
-        for part in parts.iter_mut().filter(|part| is_on_sparse_page(&***part)) {
+        for part in parts.iter_mut().filter(|part| used_percent(&***part) < 100) {
+            keep_gaps_open(&**part);
             former = Some(address(part));
             *part = part.clone();
         }

@@ -98,7 +98,7 @@ pub fn core_config(
         window_bytes_min: WINDOW_BYTES_MIN,
         arrears_bytes_min: ARREARS_BYTES_MIN,
         calm_ticks_max: CALM_TICKS_MAX,
-        is_sparse: |_| false,
+        heap: shards::collections::Heap::DENSE,
         leader_delay_max: LEADER_DELAY_MAX,
         seed: u64::from(here.node.0) | u64::from(here.core.0) << 16,
     }

@@ -16,7 +16,7 @@
 
 use bytes::Bytes;
 
-use crate::collections::{Kind, SparsenessProbe};
+use crate::collections::{Heap, Kind};
 use crate::ids::{Address, CoreIndex, Eviction, Index, Millis, Nanos, NodeId, ShardId, Term};
 use crate::placement::Placement;
 use crate::reply::Replies;
@@ -125,7 +125,7 @@ pub struct CoreConfig {
     pub leader_delay_max: Nanos,
     /// What the process's allocator knows of its pages. It changes where long collections lie in
     /// memory, and nothing that they hold.
-    pub is_sparse: SparsenessProbe,
+    pub heap: Heap,
     /// Random seed: from the operating system in production, fixed in the simulator.
     pub seed: u64,
 }

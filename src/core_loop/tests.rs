@@ -199,7 +199,7 @@ impl Plan {
             window_bytes_min: WINDOW_BYTES_MIN,
             arrears_bytes_min: ARREARS_BYTES_MIN,
             calm_ticks_max: CALM_TICKS_MAX,
-            is_sparse: crate::process::is_on_sparse_page,
+            heap: crate::process::HEAP,
             leader_delay_max: Nanos(0),
             // A replica's identity is drawn from it, and must never be that of an earlier life.
             seed: crate::startup::random().expect("randomness"),

@@ -306,7 +306,7 @@ fn engine(cores: u16, shards: u16) -> CoreConfig {
         window_bytes_min: WINDOW_BYTES_MIN,
         arrears_bytes_min: ARREARS_BYTES_MIN,
         calm_ticks_max: CALM_TICKS_MAX,
-        is_sparse: |_| false,
+        heap: shards::collections::Heap::DENSE,
         leader_delay_max: LEADER_DELAY_MAX,
         seed: 1,
     }

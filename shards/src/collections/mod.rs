@@ -29,7 +29,7 @@ mod tests;
 pub use call::{Action, Call};
 pub(crate) use keyed::float_sum;
 pub use packed::{Elements, push_absent, push_element, push_scored};
-pub use segmented::SparsenessProbe;
+pub use segmented::Heap;
 pub(crate) use segmented::{
     DELIVERED_MAX, PACKED_BYTES_MAX, Progress, Relocation, Segment, Segmented,
 };

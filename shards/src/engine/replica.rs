@@ -86,7 +86,7 @@ use super::journal::Journal;
 use super::lease::Lease;
 use super::reads::{ReadBatch, Reads};
 use super::{Courier, Origin, Parcel, SplitMix};
-use crate::collections::SparsenessProbe;
+use crate::collections::Heap;
 use crate::command::is_encoded_claiming;
 use crate::contract::{CoreConfig, Durability, Event, LeaderView, Now};
 use crate::defect::{self, Defect};
@@ -134,7 +134,7 @@ pub struct Replica {
     raw: RawNode<RaftLog>,
     log: RaftLog,
     store: Box<Store>,
-    is_sparse: SparsenessProbe,
+    heap: Heap,
     clock: ShardClock,
     timekeeping: Timekeeping,
     applied: (Index, Term),
@@ -350,7 +350,7 @@ impl Replica {
             replication,
             nodes,
             election_ticks,
-            is_sparse: config.is_sparse,
+            heap: config.heap,
             formation,
             recorded: raw.raft.hard_state(),
             durable_term: Term(raw.raft.term),
@@ -615,7 +615,7 @@ impl Replica {
         self.tick_touches(courier);
         self.store.free_some();
         self.store.compact_at_tick();
-        self.store.relocate_collections(self.is_sparse);
+        self.store.relocate_collections(self.heap, courier.work.relocation_bytes());
         self.expire(now.monotonic, courier);
         if self.raw.raft.raft_log.committed >= WRITABLE_INDEX_MAX {
             self.gathered_bytes_max = 0;

@@ -21,6 +21,8 @@
 //! Followers that have gathered entries which nobody waits for (`replica/backlog.rs`) share one
 //! *spare part* of each turn, so that they do not all apply in the same.
 //!
+//! All stores share what a turn may look at of collections, to move them off sparse pages.
+//!
 //! Two things are refused rather than held back: more values than a turn can hand out or their link
 //! can hold, and searches of areas and transactions that only read, once these have looked at as
 //! much. A short request can ask for the same megabyte a hundred thousand times.
@@ -67,6 +69,8 @@ const VALUE_BYTES_PER_LINK: usize = 288 << 20;
 /// ones are refused. Not all can be left for another turn: stale ones, for instance, and those that
 /// an entry bars.
 const LOOKED_AT_BYTES_PER_TURN: u64 = 128 << 20;
+/// Bytes of collections that a turn passes to move them: some milliseconds, if all are moved.
+const RELOCATION_BYTES_PER_TURN: usize = 4 << 20;
 /// Shorter values are not counted: they take little more than the request for them.
 const COUNTED_BYTES_MIN: usize = 128;
 
@@ -84,6 +88,7 @@ pub struct Work {
     /// Bytes of values that were handed out in this turn.
     value_bytes: usize,
     looked_at_bytes: u64,
+    relocation_bytes: usize,
     has_refused: bool,
     has_spare_part: bool,
     /// Shards that were refused in this turn.
@@ -113,6 +118,7 @@ impl Work {
             others_answer_units: 0,
             value_bytes: 0,
             looked_at_bytes: 0,
+            relocation_bytes: 0,
             has_refused: false,
             has_spare_part: false,
             hungry: Vec::new(),
@@ -136,8 +142,15 @@ impl Work {
         self.units = (UNITS_PER_REQUEST * requests).clamp(UNITS_PER_TURN, UNITS_PER_TURN_MAX);
         (self.has_spare_part, self.was_used_up) = (true, false);
         (self.answer_units, self.others_answer_units) = (0, 0);
+        self.relocation_bytes = RELOCATION_BYTES_PER_TURN;
         first.append(&mut self.hungry);
         first.extend(self.greedy.take());
+    }
+
+    /// What is left of the turn's share for moving collections, to be used up.
+    #[inline]
+    pub fn relocation_bytes(&mut self) -> &mut usize {
+        &mut self.relocation_bytes
     }
 
     /// Another core was answered, with a value of so many bytes.

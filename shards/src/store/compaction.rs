@@ -13,7 +13,7 @@
 use super::policy::Policy as _;
 use super::table::Keys as _;
 use super::{Store, StoredKeys};
-use crate::collections::SparsenessProbe;
+use crate::collections::Heap;
 
 /// Entries that may be moved in any round: four times as many as it removes itself.
 const MOVED_ENTRIES_MIN: usize = 256;
@@ -60,11 +60,11 @@ impl Store {
     }
 
     /// Moves some parts of long collections off the allocator's sparse pages, if enough of them has
-    /// changed. It takes some milliseconds at most.
+    /// changed. What it passes on the way it takes off `left_bytes`, and ends when none are left.
     #[inline]
-    pub fn relocate_collections(&mut self, is_sparse: SparsenessProbe) {
+    pub fn relocate_collections(&mut self, heap: Heap, left_bytes: &mut usize) {
         if self.entries.is_relocation_due() {
-            self.entries.relocate_collections(is_sparse);
+            self.entries.relocate_collections(heap, self.bytes, left_bytes);
         }
     }
 

@@ -474,9 +474,7 @@ fn restore_store(checkpoint: &Checkpoint<'_>, settings: StoreSettings) -> Result
         true => restorer.finish_damaged(),
         false => restorer.finish(),
     };
-    let mut store = restored.map_err(|error| error.to_string())?;
-    store.hand_over();
-    Ok(store)
+    restored.map_err(|error| error.to_string())
 }
 
 impl RecoveredReplica {
@@ -608,6 +606,7 @@ impl Log<'_> {
         assert_eq!(replays.len(), self.shards.len(), "a shard begins behind the last segment");
         let finish = |(shard, Replay { mut replica, .. })| {
             replica.store.expect_no_more_keys();
+            replica.store.hand_over();
             (shard, replica)
         };
         let replicas = replays.into_iter().map(finish).collect();

@@ -47,7 +47,7 @@ pub(crate) fn config() -> CoreConfig {
         window_bytes_min: WINDOW_BYTES_MIN,
         arrears_bytes_min: ARREARS_BYTES_MIN,
         calm_ticks_max: CALM_TICKS_MAX,
-        is_sparse: |_| true,
+        heap: crate::collections::Heap::DENSE,
         leader_delay_max: LEADER_DELAY_MAX,
         seed: 1,
     }

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use shards::collections::Heap;
 use shards::contract::{CoreConfig, DiskOperation, Durability};
 use shards::engine::Core;
 use shards::ids::{CoreIndex, Nanos, NodeId, ShardId};
@@ -61,7 +62,7 @@ impl World {
             window_bytes_min: options.window_bytes_min,
             arrears_bytes_min: options.arrears_bytes_min,
             calm_ticks_max: options.calm_ticks_max,
-            is_sparse: |_| true,
+            heap: Heap { used_percent: |_| 1, ..Heap::DENSE },
             leader_delay_max: Nanos(options.leader_delay_max),
             seed: seed ^ u64::from(core.0),
         }

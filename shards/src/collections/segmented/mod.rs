@@ -24,7 +24,7 @@ mod tallies;
 mod tests;
 
 pub(crate) use groups::DELIVERED_MAX;
-pub use relocation::SparsenessProbe;
+pub use relocation::Heap;
 pub(crate) use relocation::{Progress, Relocation};
 pub(crate) use segment::Segment;
 

@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::super::packed::{COUNT_BYTES, Packed};
-use super::SparsenessProbe;
+use super::relocation::Round;
 use crate::store::{absorb, hash_bytes};
 
 /// What a segment counts for beside its bytes, and the share of them that is lost to rounding.
@@ -76,14 +76,12 @@ impl Segment {
         (self.length, self.count) = (length as u32, count as u32);
     }
 
-    /// Moves its bytes if they lie on a sparse page and are not shared. Says whether it did.
-    pub(super) fn relocate(&mut self, is_sparse: SparsenessProbe) -> bool {
+    /// Moves its bytes, if they are to move and are not shared.
+    pub(super) fn relocate(&mut self, round: &mut Round<'_>) {
         // The count lies with the bytes, which are in none of the processor's caches.
-        let moves = is_sparse(&self.room[0]) && Arc::strong_count(&self.room) == 1;
-        if moves {
+        if round.moves(&self.room[0], self.room.len()) && Arc::strong_count(&self.room) == 1 {
             self.room = Arc::from(&self.room[..]);
         }
-        moves
     }
 
     /// The packed collection.

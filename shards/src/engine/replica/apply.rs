@@ -63,7 +63,7 @@ impl Replica {
         }
         if self.applied.0 > before {
             self.raw.advance_apply_to(self.applied.0.0);
-            self.store.relocate_collections(self.is_sparse);
+            self.store.relocate_collections(self.heap, courier.work.relocation_bytes());
             self.compact();
         }
     }

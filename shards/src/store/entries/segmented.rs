@@ -6,14 +6,12 @@
 //!
 //! Invariant: every reference leads to a collection with its sum, and every collection has one.
 
-use std::any::Any;
-
 use super::{Entries, Entry};
 use ahash::RandomState;
 use hashbrown::HashTable;
 use hashbrown::hash_table::IntoIter;
 
-use crate::collections::{Kind, Progress, Relocation, Segmented, SparsenessProbe};
+use crate::collections::{Heap, Kind, Progress, Relocation, Segmented};
 use crate::ids::Version;
 use crate::store::arena::Address;
 
@@ -41,8 +39,6 @@ pub(super) struct CollectionTable {
     /// The place of the table that the search has come to.
     bucket: usize,
     progress: Progress,
-    /// Whether all parts move, until the search has come to the end of the table.
-    moves_all: bool,
 }
 
 fn hash_of((name, _): &Named) -> u64 {
@@ -152,6 +148,8 @@ impl Entries {
         let ((_, taken), _) = found.remove();
         if table.capacity() > SPARSE_SHARE * table.len().max(16) {
             table.shrink_to(2 * table.len(), hash_of);
+            // What the search had yet to come to may be anywhere now.
+            (self.collections.bucket, self.collections.progress) = (0, Progress::default());
         }
         self.note_collection_change(taken.accounted_bytes());
         Some(*taken)
@@ -176,29 +174,27 @@ impl Entries {
 
     /// Lets the search move every part once.
     pub fn relocate_all_collections(&mut self) {
-        self.collections.moves_all = !self.collections.table.is_empty();
+        self.collections.relocation.moves_all = !self.collections.table.is_empty();
     }
 
     /// Goes on through the collections for a round, and moves what lies on sparse pages.
-    pub fn relocate_collections(&mut self, is_sparse: SparsenessProbe) {
-        let CollectionTable { table, relocation, bucket, progress, moves_all } =
-            &mut self.collections;
+    pub fn relocate_collections(&mut self, heap: Heap, store_bytes: u64, left_bytes: &mut usize) {
+        let CollectionTable { table, relocation, bucket, progress } = &mut self.collections;
         if table.is_empty() {
-            (*relocation, *moves_all) = (Relocation::default(), false);
+            *relocation = Relocation::default();
             return;
         }
-        relocation.begin_round();
-        while relocation.goes_on() {
-            let is_sparse = if *moves_all { |_: &dyn Any| true } else { is_sparse };
+        let mut round = relocation.round(heap, store_bytes, left_bytes);
+        while round.goes_on() {
             if let Some((_, collection)) = table.get_bucket_mut(*bucket)
-                && !collection.relocate(progress, relocation, is_sparse)
+                && !collection.relocate(progress, &mut round)
             {
                 return;
             }
-            relocation.pass(size_of::<Named>(), false);
+            round.pass(size_of::<Named>());
             (*bucket, *progress) = (*bucket + 1, Progress::default());
             if *bucket >= table.num_buckets() {
-                (*bucket, *moves_all) = (0, false);
+                (*bucket, round.relocation.moves_all) = (0, false);
             }
         }
     }

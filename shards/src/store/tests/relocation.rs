@@ -6,21 +6,28 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 
 use super::Bench;
-use crate::collections::{Action, Call, Kind, Segmented, push_element, push_scored};
+use crate::collections::{Action, Call, Heap, Kind, Segmented, push_element, push_scored};
 use crate::command::Operation;
 use crate::ids::Version;
 use crate::reply::Status;
 use crate::store::{ScrubProgress, Store};
 
 thread_local! {
-    /// What lies on sparse pages, until it is asked for.
+    /// What lies on sparse pages, until it leaves.
     static SPARSE: RefCell<BTreeSet<usize>> = const { RefCell::new(BTreeSet::new()) };
     static QUESTIONS: Cell<usize> = const { Cell::new(0) };
 }
 
-fn is_sparse(part: &dyn Any) -> bool {
+const ROUND_BYTES: usize = 16 << 10;
+
+fn used_percent(part: &dyn Any) -> u8 {
     QUESTIONS.set(QUESTIONS.get() + 1);
-    SPARSE.with_borrow_mut(|sparse| sparse.remove(&std::ptr::from_ref(part).addr()))
+    let is_sparse = SPARSE.with_borrow(|sparse| sparse.contains(&std::ptr::from_ref(part).addr()));
+    if is_sparse { 20 } else { 100 }
+}
+
+fn note_leaving(part: &dyn Any) {
+    SPARSE.with_borrow_mut(|sparse| sparse.remove(&std::ptr::from_ref(part).addr()));
 }
 
 /// Forty lists and sorted sets, each with several groups of segments.
@@ -73,7 +80,7 @@ fn relocate(store: &mut Store) -> usize {
     while store.entries.is_relocation_due() {
         assert!(store.may_be_sparse(), "a calm follower would not go on");
         let before = QUESTIONS.get();
-        store.relocate_collections(is_sparse);
+        store.relocate_collections(Heap { used_percent, note_leaving }, &mut { ROUND_BYTES });
         most = most.max(QUESTIONS.get() - before);
     }
     most
@@ -98,10 +105,11 @@ fn what_stays_leaves_sparse_pages_in_short_rounds_and_is_as_it_was() {
 }
 
 #[test]
-fn where_no_page_is_sparse_nothing_moves_and_little_is_looked_at() {
+fn where_few_pages_are_sparse_nothing_moves_and_little_is_looked_at() {
     let mut bench = filled();
     remove_half(&mut bench);
     let before = addresses(&bench.store);
+    SPARSE.set(segment_addresses(&bench.store).into_iter().step_by(40).collect());
     relocate(&mut bench.store);
     assert_eq!(addresses(&bench.store), before);
     let questions = QUESTIONS.get();
@@ -116,6 +124,15 @@ fn a_collection_that_shrinks_pays_for_the_search_too() {
     assert!(!bench.store.entries.is_relocation_due());
     bench.apply("0", Operation::Change { call: &call });
     assert!(bench.store.entries.is_relocation_due());
+}
+
+#[test]
+fn a_long_history_of_changes_pays_for_one_idle_search_at_most() {
+    let mut bench = filled();
+    bench.store.entries.note_collection_change(1 << 30);
+    relocate(&mut bench.store);
+    let (questions, parts) = (QUESTIONS.get(), addresses(&bench.store).len());
+    assert!((parts..2 * parts).contains(&questions), "{questions} for {parts} parts");
 }
 
 #[test]
