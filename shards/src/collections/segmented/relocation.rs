@@ -7,8 +7,8 @@
 //!
 //! Sparse pages come of changes, so changes pay for the search. It passes an eighth as many bytes
 //! as have come or gone, and moves nothing: a full cache always has some sparse pages, which fill
-//! again by themselves. Where what it passes keeps more than an eighth as much unused it becomes
-//! *eager*: it moves, and goes 64 times as fast. That is a cumulative sum test (E. S. Page,
+//! again by themselves. Where what it passes keeps more than a 24th as much unused it becomes
+//! *eager*: it moves, and goes 256 times as fast. That is a cumulative sum test (E. S. Page,
 //! "Continuous inspection schemes", 1954). It leaves alone what is shared, and tallies of streams.
 //!
 //! Invariant: nothing shows but where bytes lie. They are copied as they are, damage included.
@@ -33,15 +33,15 @@ impl Heap {
 }
 
 /// Credit for each byte that has come or gone. A byte that is passed eagerly costs one.
-const CREDIT_PER_CHANGED: i64 = 8;
+const CREDIT_PER_CHANGED: i64 = 32;
 /// What a byte costs otherwise.
-const IDLE_PRICE: i64 = 64;
+const IDLE_PRICE: i64 = 256;
 /// Credit from which a round is worth beginning.
 const ROUND_CREDIT_MIN: i64 = if cfg!(test) { 1 } else { 256 << 10 };
 /// One byte may be unused for so many of collections.
-const UNUSED_SHARE: i64 = 8;
+const UNUSED_SHARE: i64 = 24;
 /// Unused bytes beyond that share from which the search is eager, until none are left,
-const EXCESS_BYTES_EAGER: i64 = if cfg!(test) { 1 << 10 } else { 128 << 10 };
+const EXCESS_BYTES_EAGER: i64 = if cfg!(test) { 1 << 10 } else { 64 << 10 };
 /// and how many it remembers.
 const EXCESS_BYTES_MAX: i64 = 4 * EXCESS_BYTES_EAGER;
 /// What a part counts for beside its bytes: it is a miss of the processor's caches.
