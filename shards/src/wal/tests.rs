@@ -4,6 +4,7 @@
 //! at every write, with any part of the write on the disk.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use raft::eraftpb::{ConfState, Entry, HardState};
 
@@ -94,7 +95,6 @@ fn formation() -> Formation {
 }
 
 fn entry(index: u64, term: u64, random: &mut Dice) -> Entry {
-    let mut builder = EntryBuilder::new();
     let key = format!("key{}", random.below(30));
     let value = vec![b'v'; random.below(400) as usize];
     let command = crate::command::Command {
@@ -107,6 +107,11 @@ fn entry(index: u64, term: u64, random: &mut Dice) -> Entry {
             return_old: false,
         },
     };
+    entry_of(index, term, &command)
+}
+
+fn entry_of(index: u64, term: u64, command: &crate::command::Command<'_>) -> Entry {
+    let mut builder = EntryBuilder::new();
     let mut encoded = Vec::new();
     command.encode(&mut encoded);
     builder.push(&encoded);
@@ -731,6 +736,35 @@ fn a_log_of_a_later_format_is_not_taken_for_damaged_whatever_its_records_are() {
         let error = Files(BTreeMap::from([(1, bytes)])).read().expect_err("an unknown record");
         assert_eq!(error != ReadError::OtherFormat(version), is_known, "{error}");
     }
+}
+
+/// The thread that reads a log is not the core's, which learns nothing of that one's pages.
+#[test]
+fn collections_that_were_read_from_a_log_move_whatever_the_allocator_says() {
+    use crate::collections::{Action, Call, Heap, Kind, push_element};
+    use crate::command::{Command, Operation};
+    static HAS_MOVED: AtomicBool = AtomicBool::new(false);
+
+    let mut call = Vec::new();
+    Call { options: Action::MAY_BE_LONG, ..Call::new(Kind::List, Action::Push) }.encode(&mut call);
+    (0..100).for_each(|_| push_element(&mut call, &[b'e'; 100]));
+    let push = Command { key: b"list", operation: Operation::Change { call: &call } };
+    let (mut play, shard) = (Play::new(1), ShardId(0));
+    let stage = Stage::Member(formation());
+    play.writer.replica(shard, &ReplicaRecord { id: ReplicaId(11), stage });
+    // The second changes the list, which pays for the search.
+    let entries = [2, 3].map(|index| entry_of(index, 1, &push));
+    play.writer.entries(shard, entries.iter().map(EntryRef::from));
+    play.writer.hard_state(shard, &HardState { term: 1, vote: 0, commit: 3 });
+    play.writer.want();
+    while let Some(operation) = play.writer.next_write() {
+        play.complete(&operation);
+    }
+    let mut recovered = play.files.read().expect("a log");
+    let store = &mut recovered.replicas.get_mut(&shard).expect("a replica").store;
+    let heap = Heap { note_leaving: |_| HAS_MOVED.store(true, Ordering::Relaxed), ..Heap::DENSE };
+    store.relocate_collections(heap, &mut { usize::MAX });
+    assert!(HAS_MOVED.load(Ordering::Relaxed));
 }
 
 /// A log may have been written by an earlier build.
