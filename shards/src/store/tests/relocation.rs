@@ -140,16 +140,21 @@ fn what_a_copy_shares_is_not_had_twice() {
     let mut bench = filled();
     remove_half(&mut bench);
     let copies: Vec<Segmented> = collections(&bench.store).cloned().collect();
-    // These have groups of their own, and share the segments alone.
-    let mut call = Vec::new();
-    Call { numbers: [1, 0], ..Call::new(Kind::List, Action::Pop) }.encode(&mut call);
-    bench.apply("3", Operation::Change { call: &call });
+    // This one gets groups of its own at both ends, and shares only segments there.
+    for options in [0, Action::FRONT] {
+        let mut call = Vec::new();
+        Call { options, numbers: [1, 0], ..Call::new(Kind::List, Action::Pop) }.encode(&mut call);
+        bench.apply("3", Operation::Change { call: &call });
+    }
     let segments = copies.iter().flat_map(|copy| copy.segments_from(0));
-    SPARSE.set(segments.map(|(_, segment)| segment.packed().as_ptr().addr()).collect());
-    let before = segment_addresses(&bench.store);
+    let copied: BTreeSet<_> = segments.map(|(_, it)| it.packed().as_ptr().addr()).collect();
+    let count_shared =
+        |store: &Store| segment_addresses(store).iter().filter(|it| copied.contains(it)).count();
+    let before = count_shared(&bench.store);
+    bench.store.hand_over();
     bench.store.entries.note_collection_change(1 << 24);
     relocate(&mut bench.store);
-    assert_eq!(segment_addresses(&bench.store), before);
+    assert_eq!(count_shared(&bench.store), before);
 }
 
 #[test]
