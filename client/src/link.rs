@@ -245,3 +245,33 @@ impl From<ChannelError> for ReceiveError {
         ReceiveError::Channel(error)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+    use crate::wire::Protocol;
+
+    /// Whether a real peer never lets the socket run empty is up to the scheduler.
+    #[test]
+    fn a_link_that_still_receives_well_behind_the_deadline_is_lost() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let socket = listener.local_addr().expect("an address");
+        let (poll, channel) = (mio::Poll::new().expect("a poll"), Channel::new(Protocol::Resp, 1));
+        let (access, later) = (Access::default(), Instant::now() + Duration::from_secs(60));
+        let (address, registry) = (socket.into(), poll.registry());
+        let link = Link::open(&address, vec![socket], &access, channel, registry, Token(0), later);
+        let (mut link, (mut peer, _)) = (link.expect("a link"), listener.accept().expect("one"));
+        let mut hear_push = |now, deadline| {
+            peer.write_all(b">0\r\n").expect("sent");
+            while link.stream.peek(&mut [0]).is_err() {
+                assert!(Instant::now() < later, "nothing has come");
+            }
+            link.listen(now, deadline, |_, _| {})
+        };
+        let then = Instant::now() - RECEIVE_GRACE;
+        assert!(matches!(hear_push(then, later), LinkState::Alive));
+        assert!(matches!(hear_push(then, then), LinkState::Lost));
+    }
+}

@@ -274,21 +274,6 @@ fn silence_ends_at_the_deadline_by_class_and_its_late_reply_is_not_mistaken() {
 }
 
 #[test]
-fn a_peer_that_never_stops_saying_nothing_holds_no_call_for_ever() {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let server = listener.local_addr().expect("an address").into();
-    std::thread::spawn(move || {
-        let (mut stream, _) = listener.accept().expect("a connection");
-        let pushes = b">0\r\n".repeat(1 << 20);
-        while stream.write_all(&pushes).is_ok() {}
-    });
-    let (done, is_done) = std::sync::mpsc::channel();
-    let mut client = short(Options { routing: Routing::Direct, ..Options::new(vec![server]) });
-    std::thread::spawn(move || done.send(client.get(b"key").is_err()));
-    assert_eq!(is_done.recv_timeout(Duration::from_secs(30)), Ok(true));
-}
-
-#[test]
 fn a_silent_seed_does_not_hide_that_another_wants_a_password() {
     let strict = serve(|_| Act::Say("-NOAUTH Authentication required.\r\n".into()));
     let seeds = vec![serve(|_| Act::Ignore), strict];
