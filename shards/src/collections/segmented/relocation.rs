@@ -149,6 +149,7 @@ impl Round<'_> {
 
 impl Segmented {
     /// Moves what lies on sparse pages, as far as the round goes. Says whether it came to the end.
+    #[expect(clippy::replace_box, reason = "another block is the purpose")]
     pub fn relocate(self: &mut Box<Self>, progress: &mut Progress, round: &mut Round<'_>) -> bool {
         if *progress == Progress::default() {
             if round.moves(&**self, size_of::<Self>()) {
