@@ -327,7 +327,7 @@ impl Store {
             self.key_secret = secret;
         }
         self.forget_answer();
-        self.retired.free_some();
+        self.free_some();
         self.expire_due(expired_max);
         self.apply_touches(opening.touches);
         for _ in 0..EVICTED_PER_ENTRY_MAX {
@@ -340,8 +340,11 @@ impl Store {
     }
 
     /// Gives some of the memory back that a flush has left. Nothing of it shows in the state.
+    #[inline]
     pub fn free_some(&mut self) {
-        self.retired.free_some();
+        // Only now are pages sparse: a search that their removal paid for would find them full.
+        let gone_bytes = self.retired.free_some();
+        self.entries.note_collection_change(gone_bytes);
     }
 
     /// Whether there is such memory, also of a store that this one has replaced.

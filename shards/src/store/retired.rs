@@ -104,12 +104,12 @@ impl Retired {
         self.waiting() == 0 && self.collections.is_empty() && self.flushed.is_empty()
     }
 
-    /// Frees some.
-    pub fn free_some(&mut self) {
+    /// Frees some. Returns what the collections counted for of which nothing is left now.
+    pub fn free_some(&mut self) -> u64 {
         if self.is_empty() {
-            return;
+            return 0;
         }
-        self.free_collections();
+        let collection_bytes = self.free_collections();
         let mut budget = FREED_AT_ONCE * self.waiting();
         while let Some(entries) = self.entries.front_mut().filter(|_| budget > 0) {
             let freed = entries.tear_down(budget);
@@ -132,15 +132,16 @@ impl Retired {
                 self.indexes.pop_front();
             }
         }
+        collection_bytes
     }
 
-    fn free_collections(&mut self) {
+    fn free_collections(&mut self) -> u64 {
         let waiting: usize = self.collections.iter().map(|one| one.segment_counts()[0]).sum();
         let share = (waiting / SEGMENTS_SHARE).min(SEGMENTS_FREED_AT_ONCE * self.collections.len());
-        let mut budget = SEGMENTS_FREED_AT_ONCE.max(share);
+        let (mut budget, mut gone_bytes) = (SEGMENTS_FREED_AT_ONCE.max(share), 0);
         while budget > 0 {
             let Some(collection) = self.collections.front_mut() else {
-                let Some(flushed) = self.flushed.front_mut() else { return };
+                let Some(flushed) = self.flushed.front_mut() else { break };
                 match flushed.next() {
                     Some((_, collection)) => self.collections.push_back(*collection),
                     None => drop(self.flushed.pop_front()),
@@ -149,9 +150,13 @@ impl Retired {
                 continue;
             };
             match collection.tear_down(budget) {
-                0 => drop(self.collections.pop_front()),
+                0 => {
+                    gone_bytes += collection.accounted_bytes();
+                    self.collections.pop_front();
+                }
                 freed => budget = budget.saturating_sub(freed),
             }
         }
+        gone_bytes
     }
 }

@@ -197,7 +197,7 @@ impl Segmented {
     }
 
     /// Frees about `count_max` segments, of a collection that is not needed any more. Returns how
-    /// many.
+    /// many. What it counts for stays as it was.
     pub fn tear_down(&mut self, count_max: usize) -> usize {
         let count = self.records.tear_down(count_max);
         count + self.names.tear_down(count_max.saturating_sub(count))

@@ -6,10 +6,11 @@
 //! filling (ADR 91).
 //!
 //! Sparse pages come of changes, so changes pay for the search. It passes an eighth as many bytes
-//! as have come or gone, and moves nothing: a full cache always has some sparse pages, which fill
-//! again by themselves. Where what it passes keeps more than a 24th as much unused it becomes
-//! *eager*: it moves, and goes 256 times as fast. That is a cumulative sum test (E. S. Page,
-//! "Continuous inspection schemes", 1954). It leaves alone what is shared, and tallies of streams.
+//! as were added to collections or freed, and moves nothing: a full cache always has some sparse
+//! pages, which fill again by themselves. Where what it passes keeps more than a 24th as much
+//! unused it becomes *eager*: it moves, and goes 256 times as fast. That is a cumulative sum test
+//! (E. S. Page, "Continuous inspection schemes", 1954). It leaves alone what is shared, and tallies
+//! of streams.
 //!
 //! Invariant: nothing shows but where bytes lie. They are copied as they are, damage included.
 
@@ -23,7 +24,7 @@ use super::Segmented;
 pub struct Heap {
     /// About how many per cent of a part's page are in use; 100 if it is not worth leaving.
     pub used_percent: fn(&dyn Any) -> u8,
-    /// Is told of a part that is about to leave a sparse page.
+    /// Is told of a part that is to leave a sparse page; if it turns out to be shared, it stays.
     pub note_leaving: fn(&dyn Any),
 }
 

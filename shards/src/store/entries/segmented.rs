@@ -151,7 +151,6 @@ impl Entries {
             // What the search had yet to come to may be anywhere now.
             (self.collections.bucket, self.collections.progress) = (0, Progress::default());
         }
-        self.note_collection_change(taken.accounted_bytes());
         Some(*taken)
     }
 
@@ -160,7 +159,7 @@ impl Entries {
         std::mem::take(&mut self.collections).table.into_iter()
     }
 
-    /// Notes that a collection has grown or shrunk by so many bytes.
+    /// Notes that a collection has grown or shrunk by so many bytes, or that they were freed.
     #[inline]
     pub fn note_collection_change(&mut self, bytes: u64) {
         self.collections.relocation.note_change(bytes);

@@ -52,6 +52,13 @@ fn filled() -> Bench {
 }
 
 fn remove_half(bench: &mut Bench) {
+    delete_half(bench);
+    while bench.store.has_memory_to_free() {
+        bench.store.free_some();
+    }
+}
+
+fn delete_half(bench: &mut Bench) {
     for number in (0..40).step_by(2) {
         let delete = Operation::Delete { version: Version(0), return_old: false };
         assert_eq!(bench.apply_unchecked(&number.to_string(), delete).status, Status::Ok);
@@ -123,6 +130,15 @@ fn a_collection_that_shrinks_pays_for_the_search_too() {
     Call { numbers: [90, 0], ..Call::new(Kind::List, Action::Pop) }.encode(&mut call);
     assert!(!bench.store.entries.is_relocation_due());
     bench.apply("0", Operation::Change { call: &call });
+    assert!(bench.store.entries.is_relocation_due());
+}
+
+#[test]
+fn what_is_deleted_pays_for_the_search_only_when_its_pages_have_become_sparse() {
+    let mut bench = filled();
+    delete_half(&mut bench);
+    assert!(bench.store.has_memory_to_free() && !bench.store.entries.is_relocation_due());
+    bench.store.free_some();
     assert!(bench.store.entries.is_relocation_due());
 }
 
