@@ -28,7 +28,7 @@ const SILENCE_MAX: Duration = Duration::from_millis(500);
 /// replicas to those who want to read from them.
 ///
 /// # Errors
-/// The reason of the server that failed last.
+/// The first refusal that will last, or else the reason of the server that failed last.
 ///
 /// # Panics
 /// Never; without servers the error says so.
@@ -56,15 +56,17 @@ pub(crate) fn fetch_first_map(
         let began = Instant::now();
         let fetched = fetch_map_with(servers, turn, access, read_from, patience);
         let now = Instant::now();
-        let is_final = matches!(
-            fetched,
-            Ok(_) | Err(Error::NotAdmitted { .. } | Error::Refused { transient: false, .. })
-        );
+        let is_final = fetched.as_ref().err().is_none_or(is_lasting);
         if is_final || now - began < patience.silence_max || now >= deadline {
             return fetched;
         }
         patience.silence_max *= 2;
     }
+}
+
+/// Whether a server will refuse again, which says more than another one's silence.
+fn is_lasting(error: &Error) -> bool {
+    matches!(error, Error::NotAdmitted { .. } | Error::Refused { transient: false, .. })
 }
 
 fn fetch_map_with(
@@ -82,13 +84,16 @@ fn fetch_map_with(
         }
         *turn = (*turn + 1) % servers.len();
         let Some(address) = servers.get(*turn) else { continue };
-        match fetch_map_from(address, access, read_from, patience) {
+        let error = match fetch_map_from(address, access, read_from, patience) {
             Ok(map) if map.servers().is_empty() => {
                 let text = format!("{address} knows no server of any slot");
-                last = Error::Refused { class: Class::NotDone, text, transient: true };
+                Error::Refused { class: Class::NotDone, text, transient: true }
             }
             Ok(map) => return Ok(map),
-            Err(error) => last = error,
+            Err(error) => error,
+        };
+        if !is_lasting(&last) {
+            last = error;
         }
     }
     Err(last)

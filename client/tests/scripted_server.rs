@@ -276,9 +276,11 @@ fn silence_ends_at_the_deadline_by_class_and_its_late_reply_is_not_mistaken() {
 #[test]
 fn a_silent_seed_does_not_hide_that_another_wants_a_password() {
     let strict = serve(|_| Act::Say("-NOAUTH Authentication required.\r\n".into()));
-    let seeds = vec![serve(|_| Act::Ignore), strict];
-    let options = Options { deadline: Duration::from_secs(20), ..Options::new(seeds) };
-    assert!(matches!(Client::connect(options), Err(Error::NotAdmitted { .. })));
+    let silent = serve(|_| Act::Ignore);
+    for seeds in [vec![silent.clone(), strict.clone()], vec![strict, silent]] {
+        let options = Options { deadline: Duration::from_secs(20), ..Options::new(seeds) };
+        assert!(matches!(Client::connect(options), Err(Error::NotAdmitted { .. })));
+    }
 }
 
 #[test]
