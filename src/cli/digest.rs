@@ -24,6 +24,8 @@ const LOOK_PERIOD: Duration = Duration::from_millis(200);
 struct Comparison {
     /// The nodes whose replicas take part, by the last look.
     nodes: Vec<u16>,
+    /// Whether there was one that does not.
+    is_one_left_out: bool,
     /// Digests by position and node.
     seen: BTreeMap<u64, BTreeMap<u16, String>>,
 }
@@ -65,7 +67,7 @@ impl Comparison {
 }
 
 /// Compares, prints, and fails unless all replicas that were reached agree. Where nodes are silent
-/// it takes two of each shard.
+/// or replicas take no part, it takes two of each shard.
 pub fn run(node: &Node) -> Result<(), CommandError> {
     let mut shards: BTreeMap<u16, Comparison> = BTreeMap::new();
     let mut unanswered = Vec::new();
@@ -96,11 +98,14 @@ pub fn run(node: &Node) -> Result<(), CommandError> {
 fn take(shards: &mut BTreeMap<u16, Comparison>, view: &ReplicasView) {
     for comparison in shards.values_mut() {
         comparison.nodes.clear();
+        comparison.is_one_left_out = false;
     }
     for replica in &view.replicas {
         let comparison = shards.entry(replica.shard).or_default();
-        // The others hold nothing, or what they hold no longer follows the log.
-        if !matches!(replica.role, RoleView::Outside | RoleView::Stopped) {
+        // These hold nothing, or what they hold no longer follows the log.
+        if matches!(replica.role, RoleView::Outside | RoleView::Stopped) {
+            comparison.is_one_left_out = true;
+        } else {
             comparison.nodes.push(replica.node);
             comparison.add(replica);
         }
@@ -118,10 +123,11 @@ fn judge(shards: &BTreeMap<u16, Comparison>, have_all_answered: bool) -> (String
     let (mut different, mut unseen, mut alone) = (Vec::new(), Vec::new(), Vec::new());
     for (shard, comparison) in shards {
         let nodes: Vec<String> = comparison.nodes.iter().map(u16::to_string).collect();
+        let is_one_missing = comparison.is_one_left_out || !have_all_answered;
         let (applied, digest, verdict) = match comparison.verdict() {
-            Verdict::Same(applied, digest) if nodes.len() < 2 && !have_all_answered => {
+            Verdict::Same(applied, digest) if nodes.len() < 2 && is_one_missing => {
                 alone.push(shard.to_string());
-                (applied.to_string(), digest, "no other replica answered")
+                (applied.to_string(), digest, "no other replica to compare")
             }
             Verdict::Same(applied, digest) => (applied.to_string(), digest, "same"),
             Verdict::Different(applied) => {
@@ -223,5 +229,9 @@ mod tests {
         assert_eq!(judge(&shards, true).1, Vec::<String>::new());
         let (table, problems) = judge(&shards, false);
         assert!(!table.contains("same") && problems.len() == 1, "{table}");
+        let replicas =
+            vec![replica(1, 5, "x", RoleView::Leader), replica(2, 5, "x", RoleView::Stopped)];
+        take(&mut shards, &ReplicasView { replicas, unanswered: vec![] });
+        assert_eq!(judge(&shards, true).1, problems);
     }
 }
