@@ -613,7 +613,6 @@ impl Report {
         if let Some(last) = self.stage_sums.last_mut()
             && (last.start_ns + 1..last.end_ns).contains(&end_ns)
         {
-            last.offered *= (end_ns - last.start_ns) as f64 / (last.end_ns - last.start_ns) as f64;
             last.end_ns = end_ns;
         }
     }
@@ -686,10 +685,12 @@ impl Report {
         let mut warnings = Vec::new();
         let counts = &self.counts;
         if let Some(requests) = self.setting.requests.filter(|_| self.gave_up) {
+            // Fills come on top of a trace.
+            let ended = self.all.count - counts.fills + counts.failed() - counts.unsent;
             warnings.push(format!(
                 "gave up after {} of {requests} requests: no more of them succeeded; what was \
                  measured ends with the last one that did",
-                self.all.count + counts.failed() - counts.unsent
+                ended.min(requests)
             ));
         }
         if counts.unsent > 0 {
@@ -877,7 +878,7 @@ mod tests {
                 interval.end_ns = (number + 1) * SECOND_NS;
             }
             let mut second = Second::merge(&[&interval], SystemTime::UNIX_EPOCH).expect("a second");
-            second.offered = Some(1000.0);
+            second.offered = Some(if number == 0 { 1000.0 } else { 0.0 });
             report.add(&second, stage);
         }
         report.finish(&[Summary { measured_ns: 3 * SECOND_NS, ..summary(SECOND_NS, 0) }]);

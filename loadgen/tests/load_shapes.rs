@@ -2,6 +2,9 @@
 
 mod servers;
 
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use loadgen::{Arrivals, Mode, Options, Pacing};
@@ -43,6 +46,34 @@ fn every_stage_and_every_row_offers_what_its_rate_says() {
     assert!(about(warm_up.offered.expect("an open loop"), 1000.0), "{warm_up:?}");
     assert!(report.render().contains("offered/s"));
     assert!(report.render_over_time().lines().count() > 14);
+}
+
+#[test]
+fn a_last_stage_offers_what_was_due_in_it_also_where_its_last_reply_is_lost() {
+    for mode in [Mode::Resp, Mode::RespCluster] {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let map = servers::slots(&[listener.local_addr().expect("an address").into()], 16_384);
+        let reads = AtomicU64::new(0);
+        let script = move |arguments: &[Vec<u8>]| match servers::is(arguments, "CLUSTER") {
+            true => Act::Say(map.clone()),
+            false if is_probe(arguments) || reads.fetch_add(1, Ordering::Relaxed) < 199 => {
+                Act::Say(b"$-1\r\n".to_vec())
+            }
+            false => Act::Ignore,
+        };
+        let server = Server::on(listener, Arc::new(script));
+        let shape = "steps:1000,1000@30s".parse().expect("a shape");
+        let report = measure(Options {
+            pacing: Pacing::Open { shape, arrivals: Arrivals::Constant },
+            requests: Some(200),
+            timeout: Duration::from_secs(1),
+            read_share: 1.0,
+            ..options(&server, mode)
+        });
+        let [stage] = &report.stages[..] else { panic!("{:?}", report.stages) };
+        let offered = stage.offered * (stage.end_s - stage.start_s);
+        assert!((offered - 200.0).abs() < 2.0 && report.failed() > 0, "{mode:?}: {stage:?}");
+    }
 }
 
 #[test]

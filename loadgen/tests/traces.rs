@@ -698,3 +698,23 @@ fn a_replay_whose_server_dies_says_how_much_of_the_trace_is_missing() {
     let told = |text: &String| text.contains("gave up after") && text.contains("of 2000 requests");
     assert!(report.warnings.iter().any(told), "{:?}", report.warnings);
 }
+
+#[test]
+fn fills_do_not_count_for_the_part_of_a_trace_that_was_replayed() {
+    let reads = AtomicU64::new(0);
+    let server = Server::new(move |arguments| match servers::is(arguments, "SET") {
+        true => Act::Say(b"+OK\r\n".to_vec()),
+        false if is_probe(arguments) || reads.fetch_add(1, Ordering::Relaxed) < 500 => {
+            Act::Say(b"$-1\r\n".to_vec())
+        }
+        false => Act::Ignore,
+    });
+    let reads: Vec<_> =
+        lines(2_000).into_iter().map(|line| Line { operation: "get", ..line }).collect();
+    let base = replaying(&server, Mode::Resp, &reads);
+    let timeout = Duration::from_millis(500);
+    let report = measure(Options { timeout, misses: Misses::Fill, ..base });
+    let told = format!("gave up after {} of 2000", report.reads.count + report.failed());
+    assert!(report.writes.count > 0);
+    assert!(report.warnings.iter().any(|text| text.contains(&told)), "{:?}", report.warnings);
+}
