@@ -53,8 +53,9 @@ impl Goal {
     pub(crate) fn keeping_up(report: &Report) -> Goal {
         let of_trial_ns = report.measured_s * 1e9 * BACKLOG_SHARE_MAX;
         // What a warm-up has left is answered within the trial, and makes up for as much.
-        let is_warm = report.seconds.first().is_some_and(|row| row.phase != "measured");
-        let under_way_ns = if is_warm { 0.0 } else { report.all.min_ns as f64 };
+        let first = report.seconds.iter().find(|row| row.phase == "measured");
+        let warmup_ns = first.map_or(0.0, |row| row.start_s * 1e9);
+        let under_way_ns = (report.all.min_ns as f64 - warmup_ns).max(0.0);
         let most = under_way_ns + BACKLOG_NS_MAX + of_trial_ns;
         Goal { figure: Figure::Backlog, most, text: "behind at the end".into() }
     }

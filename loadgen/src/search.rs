@@ -397,7 +397,11 @@ fn is_stopped(options: &Options) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::time::UNIX_EPOCH;
+
     use super::*;
+    use crate::record::{Interval, Phase};
+    use crate::second::Second;
 
     /// Searches a server that meets the goals up to `capacity`, through a generator that can tell
     /// up to `reach`. Returns what was found and the number of trials.
@@ -443,6 +447,27 @@ mod tests {
         assert_eq!(verdict("errors=0", 50, 950, 0), Verdict::Met);
         assert_eq!(verdict("errors=0", 900, 600, 1), Verdict::Missed);
         assert_eq!(verdict("errors=0", 900, 600, 400), Verdict::GeneratorLimited);
+    }
+
+    #[test]
+    fn a_distant_server_keeps_up_however_much_of_its_latency_the_warm_up_covers() {
+        const LATENCY_MS: u32 = 400;
+        let address = "127.0.0.1:1".parse().expect("an address");
+        let options = Options::new(vec![address], crate::options::Mode::Resp);
+        for (warmup_ms, behind_ms) in [0, 100, 900].into_iter().flat_map(|it| [(it, 0), (it, 150)])
+        {
+            let mut report = Report::new(&at_rate(&options, 1000.0, 0.0));
+            let end_of_warmup_ns = u64::from(warmup_ms) * 1_000_000;
+            for (phase, start_ns) in [(Phase::Warmup, 0), (Phase::Measured, end_of_warmup_ns)] {
+                let second = Second::merge(&[&Interval::new(phase, start_ns)], UNIX_EPOCH);
+                report.add(&second.expect("a second"), 0);
+            }
+            let under_way = LATENCY_MS.saturating_sub(warmup_ms) + behind_ms;
+            (report.all.count, report.all.min_ns) = (1000, u64::from(LATENCY_MS) * 1_000_000);
+            (report.measured_s, report.throughput) = (1.0, f64::from(1000 - under_way));
+            let missed = Goal::keeping_up(&report).missed_by(&report);
+            assert_eq!(missed.is_some(), behind_ms > 0, "{warmup_ms} ms of warm-up: {missed:?}");
+        }
     }
 
     #[test]
