@@ -493,6 +493,26 @@ fn a_closed_replay_goes_on_at_the_pace_of_the_servers_that_are_left() {
 }
 
 #[test]
+fn a_closed_replay_goes_on_without_slots_that_nobody_owns() {
+    const REQUESTS: u64 = 20_000;
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let map = servers::slots(&[listener.local_addr().expect("an address").into()], 8_192);
+    let script = move |arguments: &[Vec<u8>]| match servers::is(arguments, "CLUSTER") {
+        true => Act::Say(map.clone()),
+        false => Act::Say(Store::default().reply(arguments)),
+    };
+    let server = Server::on(listener, Arc::new(script));
+    let report = measure(Options {
+        timeout: Duration::from_secs(1),
+        // With ten requests for each timeout it would be cut short.
+        duration: Some(Duration::from_secs(60)),
+        ..replaying(&server, Mode::RespCluster, &lines(REQUESTS))
+    });
+    assert_eq!(settled(&report), REQUESTS, "{:?}", report.errors);
+    assert!(report.all.count.min(report.errors.not_done) > REQUESTS / 10, "{:?}", report.errors);
+}
+
+#[test]
 fn silence_ends_a_replay_by_itself_and_what_was_due_counts() {
     let silent = silent_server();
     let timeout = Duration::from_millis(50);

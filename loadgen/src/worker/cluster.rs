@@ -85,14 +85,26 @@ impl<W: Wire> Worker<W> {
         match server {
             Some(endpoint) => self.give(flight, endpoint, now_ns),
             None => {
-                if routes.homeless.is_empty() {
-                    routes.homeless_since_ns = now_ns;
-                }
-                routes.homeless.push_back(flight);
-                routes.map_wanted = true;
+                self.keep_homeless(flight, now_ns);
                 false
             }
         }
+    }
+
+    /// Lets an operation wait for a map that gives its slot an owner, unless that is given up.
+    #[cold]
+    fn keep_homeless(&mut self, flight: Flight, now_ns: u64) {
+        let Some(routes) = &mut self.routes else { return };
+        routes.map_wanted = true;
+        let since_ns = *routes.uncovered_since_ns.get_or_insert(now_ns);
+        if self.is_replaying() && self.goes_on_without(since_ns, now_ns) {
+            return self.sink.failed(flight, Failure::Lost(client::Class::NotDone));
+        }
+        let Some(routes) = &mut self.routes else { return };
+        if routes.homeless.is_empty() {
+            routes.homeless_since_ns = now_ns;
+        }
+        routes.homeless.push_back(flight);
     }
 
     /// Gives an operation to a server. False if it has to wait there.
@@ -301,6 +313,7 @@ impl<W: Wire> Worker<W> {
         self.sink.record.counts().maps += 1;
         routes.apply(&map, &mut self.endpoints);
         routes.map_wanted = map.slots_uncovered() > 0;
+        routes.uncovered_since_ns.take_if(|_| map.slots_uncovered() == 0);
         self.divide_connections();
         self.route_anew(now_ns);
         for endpoint in 0..self.endpoints.len() {

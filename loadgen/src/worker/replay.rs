@@ -138,16 +138,20 @@ impl<W: Wire> Worker<W> {
         false
     }
 
-    /// Whether a closed loop waits for a connection no more. Each of its requests would take a
-    /// place for a whole timeout, and the other servers would get a few requests in each. Where
-    /// no other serves, the run waits, and gives up in the end.
+    /// Whether a connection is waited for no more.
     fn is_passed_over(&self, index: usize, now_ns: u64) -> bool {
-        let limit_ns = now_ns.saturating_sub(self.options.timeout.as_nanos() as u64);
         let connection = &self.connections[index];
+        self.endpoints[connection.endpoint].open_connections == 0
+            && connection.failing_since_ns.is_some_and(|since| self.goes_on_without(since, now_ns))
+    }
+
+    /// Whether a closed loop waits no more for a server that it has lacked since then. Each of its
+    /// requests would take a place for a whole timeout, and the other servers would get a few
+    /// requests in each. Where no other serves, the run waits, and gives up in the end.
+    pub(super) fn goes_on_without(&self, since_ns: u64, now_ns: u64) -> bool {
         let serves = |it: &Endpoint| it.open_connections > 0 && (it.leads || self.routes.is_none());
-        connection.failing_since_ns.is_some_and(|since_ns| since_ns < limit_ns)
+        since_ns < now_ns.saturating_sub(self.options.timeout.as_nanos() as u64)
             && self.options.pacing == Pacing::Closed
-            && self.endpoints[connection.endpoint].open_connections == 0
             && self.endpoints.iter().any(serves)
     }
 

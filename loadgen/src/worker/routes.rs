@@ -110,6 +110,8 @@ pub(super) struct Routes {
     pub homeless: VecDeque<Flight>,
     /// Since when the oldest of them waits.
     pub homeless_since_ns: u64,
+    /// When a request first found no owner, unless a map has had one for every slot since.
+    pub uncovered_since_ns: Option<u64>,
     /// Whether the map is known to be out of date.
     pub map_wanted: bool,
     /// When the map was last asked for.
@@ -132,6 +134,7 @@ impl Routes {
             reads_in_turn: 0,
             homeless: VecDeque::new(),
             homeless_since_ns: 0,
+            uncovered_since_ns: None,
             map_wanted: false,
             map_asked_ns: 0,
             map_turn: 0,
