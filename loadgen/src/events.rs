@@ -22,6 +22,8 @@ const LOOK_AROUND: Duration = Duration::from_millis(20);
 const NOT_DONE: &str = "not done";
 /// and that of one which the system refused.
 const FAILED: &str = "failed";
+/// What a shell ends with if a command may not be run, or is not found.
+const NOT_STARTED: [i32; 2] = [126, 127];
 
 /// What is to happen.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -139,6 +141,9 @@ pub(crate) fn happen(
     }
     for (number, mut child) in children {
         let outcome = match child.try_wait() {
+            Ok(Some(status)) if status.code().is_some_and(|code| NOT_STARTED.contains(&code)) => {
+                format!("{FAILED}: the shell could not start it ({status})")
+            }
             Ok(Some(status)) => status.to_string(),
             Ok(None) => "still running at the end".into(),
             Err(error) => format!("lost: {error}"),

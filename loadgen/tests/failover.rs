@@ -30,12 +30,14 @@ fn a_process_is_killed_and_commands_are_run_when_they_are_due() {
             plan(3_600_000, Action::Run("true".into())),
             plan(200, Action::Kill(pid)),
             plan(100, Action::Run("exit 3".into())),
+            plan(0, Action::Run("no-such-program 2>/dev/null".into())),
         ],
         ..options(&server, Mode::Resp)
     });
     let status = victim.wait().expect("an end");
     assert!(!status.success() && status.code().is_none(), "ended by a signal: {status}");
-    let [mark, kill, never] = &report.events[..] else { panic!("{:?}", report.events) };
+    let [missing, mark, kill, never] = &report.events[..] else { panic!("{:?}", report.events) };
+    assert!(missing.outcome.starts_with("failed"), "{missing:?}");
     assert!(mark.at_s >= 0.1 && mark.outcome.contains('3'), "{mark:?}");
     assert!(kill.at_s >= 0.2 && kill.outcome == "killed", "{kill:?}");
     assert!(kill.what.contains(&pid.to_string()));

@@ -483,6 +483,25 @@ fn a_run_that_is_stopped_while_it_loads_has_no_report() {
 }
 
 #[test]
+fn a_run_that_is_stopped_while_it_loads_leaves_the_other_keys_out() {
+    const KEYS: u64 = 5_000_000;
+    let (stop, writes) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let (interrupt, seen) = (Arc::clone(&stop), Arc::clone(&writes));
+    let server = Server::new(move |arguments| {
+        if !is(arguments, "SET") {
+            return Act::Say(b"$-1\r\n".to_vec());
+        }
+        interrupt.store(true, Ordering::Relaxed);
+        seen.fetch_add(1, Ordering::Relaxed);
+        Act::Say(b"+OK\r\n".to_vec())
+    });
+    let (timeout, base) = (Duration::from_secs(60), options(&server, Mode::Resp));
+    let options = Options { prefill: true, keys: KEYS, stop: Some(stop), timeout, ..base };
+    assert!(matches!(run(options, &mut |_| {}), Err(Error::Interrupted)));
+    assert!(writes.load(Ordering::Relaxed) < KEYS / 5, "{writes:?}");
+}
+
+#[test]
 fn a_leader_whose_host_is_unknown_is_named() {
     // No resolver is asked about a name with an empty label.
     let map = b"*1\r\n*3\r\n:0\r\n:16383\r\n*2\r\n$11\r\nno..invalid\r\n:1\r\n";

@@ -80,7 +80,10 @@ impl<W: Wire> Worker<W> {
     #[inline]
     pub(super) fn next_operation(&mut self, intended_ns: u64) -> Option<(Flight, Kind)> {
         let (key, kind) = match &mut self.operations {
-            Operations::Prefill { .. } if self.sink.rests => return None,
+            // It has an end only if it was stopped.
+            Operations::Prefill { .. } if self.sink.rests || self.times.end_ns != u64::MAX => {
+                return None;
+            }
             Operations::Prefill { next, end } => {
                 let key = match self.sink.repeated.pop() {
                     Some(key) => key,
