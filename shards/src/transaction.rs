@@ -18,7 +18,7 @@
 //!   that nothing else has.
 //! - What it consists of is checked when it is decoded: applying it cannot fail half way.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::collections::Call;
 use crate::command::{Command, Keys, Operation, VALUE_BYTES_MAX, check_together};
@@ -35,6 +35,9 @@ pub const TRANSACTION_BYTES_MAX: usize = 4 << 20;
 /// Bytes that short commands of a transaction may add to a store, which evicts nothing before its
 /// end. See [`may_grow_too_much`].
 pub const GROWTH_BYTES_MAX: usize = 256 << 20;
+/// What the changes behind one copy count for at most. Nobody knows here how long the collection
+/// is; with this, fewer than eight can be written anew as a whole.
+const UNSHARED_BYTES_MAX: usize = GROWTH_BYTES_MAX / 8;
 
 /// The key of a transaction behind which the leader keeps all writes back, until the core that
 /// sent it sends a [`RELEASE`]. It does so for a short time at most, and may not do it at all. To a
@@ -81,17 +84,28 @@ pub fn count(commands: &[u8]) -> usize {
 }
 
 /// Whether these encoded commands may add more than [`GROWTH_BYTES_MAX`] beyond their own bytes: by
-/// writing far behind the end of strings, or by copying values of up to `value_bytes_max`. Every
-/// replica would allocate that at once, and again whenever it reads its log.
+/// writing far behind the end of strings, by copying values of up to `value_bytes_max`, or by
+/// changing long collections that share their segments with a copy. Every replica would allocate
+/// that at once, and again whenever it reads its log.
 pub fn may_grow_too_much(commands: &[u8], value_bytes_max: usize) -> bool {
     let (mut lengths, mut moved_bytes) = (BTreeMap::new(), 0);
+    let (mut sharing, mut copies, mut unshared_bytes) = (BTreeSet::new(), 0, 0);
     for command in each(commands) {
         match command.operation {
             // The string stays under another name, and its former one can grow anew.
             Operation::TakeOver { from, how } if how.removes => {
                 moved_bytes += lengths.remove(from).unwrap_or(0);
+                if sharing.contains(from) {
+                    sharing.insert(command.key);
+                }
             }
-            Operation::TakeOver { .. } => moved_bytes += value_bytes_max,
+            Operation::TakeOver { from, .. } => {
+                sharing.extend([from, command.key]);
+                copies += 1;
+            }
+            Operation::Change { call } if sharing.contains(command.key) => {
+                unshared_bytes += Call::rewritten_bytes(call).min(UNSHARED_BYTES_MAX);
+            }
             operation => {
                 let reach_bytes @ 1.. = operation.reach_bytes() else { continue };
                 let longest: &mut usize = lengths.entry(command.key).or_default();
@@ -99,7 +113,8 @@ pub fn may_grow_too_much(commands: &[u8], value_bytes_max: usize) -> bool {
             }
         }
     }
-    moved_bytes + lengths.values().sum::<usize>() > GROWTH_BYTES_MAX
+    let copied_bytes = copies * value_bytes_max + unshared_bytes.min(copies * UNSHARED_BYTES_MAX);
+    copied_bytes + moved_bytes + lengths.values().sum::<usize>() > GROWTH_BYTES_MAX
 }
 
 /// The first of some encoded commands, with how many bytes it has: alone, or as a transaction with

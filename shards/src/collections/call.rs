@@ -5,6 +5,7 @@
 //! and the elements. Codes are persistent and never reused.
 
 use super::packed::{Elements, push_varint, take_varint};
+use super::segmented::MEMBER_SEGMENTS_BYTES;
 use super::{Kind, StreamId};
 
 macro_rules! actions {
@@ -282,6 +283,17 @@ impl<'a> Call<'a> {
             (Kind::Hash, Action::Put) => call.elements.count() / 2,
             (Kind::Hash | Kind::Set | Kind::SortedSet, _) => call.elements.count(),
         }
+    }
+
+    /// About how many bytes of a long collection an encoded call writes anew where a copy shares
+    /// them; `usize::MAX` where the call does not tell.
+    pub(crate) fn rewritten_bytes(encoded: &[u8]) -> usize {
+        let Some(call) = Call::decode(encoded) else { return 0 };
+        if call.action == Action::RemoveRange || call.is_search() {
+            return usize::MAX;
+        }
+        let elements = Call::scattered_elements(encoded).max(call.elements.count());
+        (1 + elements) * MEMBER_SEGMENTS_BYTES
     }
 
     /// Whether a [`Deliver`](Action::Deliver) is about what is pending.

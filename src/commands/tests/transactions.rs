@@ -643,6 +643,31 @@ fn short_commands_that_could_take_gigabytes_together_are_refused() {
 }
 
 #[test]
+fn copies_that_a_transaction_could_write_anew_as_a_whole_are_few() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.facts.value_bytes_max = 1 << 20;
+    let ranges = "ZREMRANGEBYRANK {k}# 0 1\r\n".repeat(100) + "DEL {k}#";
+    for (changes, copies, is_refused) in [
+        ("SPOP {k}# 50000", 8, true),
+        ("SPOP {k}a 50000", 8, true),
+        ("RENAME {k}# {k}b#\r\nSPOP {k}b# 50000", 8, true),
+        ("ZREMRANGEBYSCORE {k}# 0 9", 8, true),
+        ("LREM {k}# 0 x", 8, true),
+        ("SPOP {k}# 2000", 100, true),
+        (&ranges, 7, false),
+        ("SPOP {k}other 50000", 100, false),
+        ("HSET {k}# name n mail m", 200, false),
+    ] {
+        let each = format!("COPY {{k}}a {{k}}#\r\n{changes}\r\n");
+        let commands = (0..copies).map(|number| each.replace('#', &number.to_string()));
+        rig.feed(format!("MULTI\r\n{}EXEC\r\n", commands.collect::<String>()).as_bytes());
+        let is_sent = !rig.requests.is_empty();
+        let output = text(&rig.exchange(b""));
+        assert_eq!((output.contains("256 MiB"), is_sent), (is_refused, !is_refused), "{each:.99}");
+    }
+}
+
+#[test]
 fn a_transaction_whose_replies_are_too_much_for_its_connection_says_so() {
     let mut rig = Rig::new(PortKind::AnyCore);
     let mut keys = BTreeMap::new();

@@ -50,6 +50,8 @@ use tallies::Tallies;
 /// The longest collection that is packed into one piece, in bytes: passing by all of it takes about
 /// as long as what a segment needs.
 pub(crate) const PACKED_BYTES_MAX: usize = 2 * SEGMENT_BYTES_MAX;
+/// Bytes of the segments that a short member lies in. That of a sorted set is in two.
+pub(super) const MEMBER_SEGMENTS_BYTES: usize = 2 * SEGMENT_BYTES_MAX;
 /// What a collection counts for beside its segments, in bytes.
 const HEAD_BYTES: usize = 256;
 /// See [`Segmented::glanced_bytes`].
