@@ -94,7 +94,7 @@ pub const SHARD_BYTES_MAX: u64 = ARENA_BYTES_MAX / 4 * 3;
 /// As many bytes as take as long to be looked at as a key that is due takes to be counted.
 const DUE_KEY_BYTES: u64 = 16;
 /// The last deadline, in milliseconds of shard time: clients count in signed numbers.
-const DEADLINE_MAX: u64 = i64::MAX as u64;
+pub const DEADLINE_MAX: u64 = i64::MAX as u64;
 
 /// What a store is told at its start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -18,7 +18,8 @@ use shards::command::{Command, ExpireCondition, Expiry, Operation, SetCondition}
 use shards::ids::{Index, Millis, Version};
 use shards::reply::{Replies, Reply, Status, Token};
 use shards::store::{
-    Answer, Image, Opening, Outcome, ReadOutcome, SHARD_BYTES_MAX, Searches, Store, StoreSettings,
+    Answer, DEADLINE_MAX, Image, Opening, Outcome, ReadOutcome, SHARD_BYTES_MAX, Searches, Store,
+    StoreSettings,
 };
 use shards::transaction::{
     TRANSACTION_BYTES_MAX, TRANSACTION_COMMANDS_MAX, answers, each, next_step,
@@ -36,6 +37,9 @@ use crate::session::context::SessionContext;
 
 /// What it counts for, in bytes read, that a collection is asked about a name.
 const NAME_BYTES: usize = 64;
+/// The latest date that is told as a span. The shard adds that to a later time than the script had,
+/// and refuses a sum beyond its limit.
+const SPANNED_DATE_MAX: u64 = DEADLINE_MAX - u32::MAX as u64;
 
 /// Members of a range that one command removes, at most. No script has time for more, and it could
 /// not be ended meanwhile.
@@ -182,7 +186,7 @@ impl<'f> Stage<'f> {
                 if date <= stamp {
                     *expiry = Expiry::At(Millis(0));
                 } else if endangered.contains(command.key) {
-                    *expiry = Expiry::In(Millis(date.0 - stamp.0));
+                    *expiry = Expiry::In(Millis(date.0.min(SPANNED_DATE_MAX) - stamp.0));
                 }
             }
             command.encode(&mut self.effects);
