@@ -868,7 +868,9 @@ impl Consumer for Parser<'_, '_> {
     }
 
     fn consume_long(&mut self, bytes: &[u8]) -> usize {
-        self.context.requests.lend(bytes);
+        if self.session.may_leave_values() {
+            self.context.requests.lend(bytes);
+        }
         let used = self.consume(bytes);
         let has_left_value = self.context.requests.end_loan();
         assert!(used > 0 || !has_left_value, "a value was left in input that stays where it is");

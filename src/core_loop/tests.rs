@@ -9,6 +9,7 @@ mod messages;
 mod overload;
 mod resent_pipelines;
 mod scripts;
+mod watches;
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpStream};

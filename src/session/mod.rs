@@ -394,6 +394,12 @@ impl Session {
         }
     }
 
+    /// Whether a long value may be [left in the input](RequestBatch::lend). Its request cannot be
+    /// read then, and those of a client that watches keys, or is about to, have to be.
+    pub fn may_leave_values(&self) -> bool {
+        self.connection.transaction.is_none() && self.connection.errand.is_none()
+    }
+
     /// Whether the client has not shown a password, where one `is_needed`.
     pub fn is_unknown(&self, is_needed: bool) -> bool {
         match &self.protocol {
