@@ -66,7 +66,7 @@ impl Execution<'_, '_> {
             return false;
         }
         if self.settings.next_command == NextCommand::Authenticate {
-            self.settings.next_command = NextCommand::Run;
+            (self.settings.next_command, self.settings.was_admitted) = (NextCommand::Run, true);
         }
         true
     }

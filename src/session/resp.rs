@@ -55,6 +55,8 @@ pub struct RespSettings {
     pub is_aside: bool,
     /// Whether the last command has gone through all clients or shards.
     pub has_surveyed: bool,
+    /// Whether the client has ever shown a password. Behind a RESET it may still be owed much.
+    pub was_admitted: bool,
 }
 
 impl RespSettings {
@@ -110,7 +112,8 @@ impl RespState {
         let mut last_command = None;
         let (mut commands, mut refusals) = (0, 0);
         let needed = loop {
-            if self.is_unknown() && connection.replies.buffered_bytes() > UNKNOWN_OWED_BYTES_MAX {
+            let is_stranger = self.is_unknown() && !self.settings.was_admitted;
+            if is_stranger && connection.replies.buffered_bytes() > UNKNOWN_OWED_BYTES_MAX {
                 connection.close_after_replies();
             }
             if !connection.wants_input() || context.requests.bytes_len() > BATCH_BYTES_MAX {

@@ -81,10 +81,18 @@ fn strangers_hold_neither_long_requests_nor_unread_answers() {
     assert!(answer.starts_with(b"-ERR Protocol error: unauthenticated"), "{answer:?}");
     assert!(rig.session.is_closing());
     let too_long = format!("*1\r\n$1025\r\n{}\r\n", "x".repeat(1_025));
-    for refused in ["GET k\r\n", &too_long] {
+    for refused in ["GET k\r\n", "RESET\r\nGET k\r\n", &too_long] {
         let mut rig = guarded(false);
         rig.feed(refused.repeat(2_000).as_bytes());
         rig.answer();
         assert!(rig.session.is_closing() && rig.session.unsent_bytes() < 32 << 10);
     }
+}
+
+#[test]
+fn who_resets_while_he_is_owed_much_can_show_the_password_again() {
+    let mut rig = guarded(false);
+    rig.command("AUTH new");
+    let requests = format!("ECHO {}\r\nRESET\r\nAUTH new\r\nPING\r\n", "x".repeat(20_000));
+    assert!(rig.exchange(requests.as_bytes()).ends_with(b"x\r\n+RESET\r\n+OK\r\n+PONG\r\n"));
 }
