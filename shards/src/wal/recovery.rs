@@ -222,6 +222,14 @@ pub fn read_fetching<'a>(
         let goes_on = segments.get(place + 1).and_then(|next| frame_at(next, 0, log.watermark));
         let goes_on_with = goes_on.map(|frame| frame.sequence);
         read_segment(identity, segment, goes_on_with, &mut expected, &mut log)?;
+        // No number is passed over, not by a restart either. Behind the first frame its sequence
+        // would tell.
+        if expected.is_none() && goes_on_with.is_some() {
+            return damaged(format!(
+                "segment {} holds no frame, and the next does",
+                segment.number
+            ));
+        }
         // One that was made ahead of need holds nothing yet, and is the next to be written.
         if expected != before {
             log.segments.push((segment.number, segment.created_bytes));

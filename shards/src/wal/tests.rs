@@ -394,6 +394,23 @@ fn misdirected_lost_and_shortened_parts_are_damage() {
 }
 
 #[test]
+fn an_oldest_segment_of_which_nothing_is_left_is_damage() {
+    let mut writer = Writer::resume(IDENTITY, SEGMENT, &Recovered::default());
+    let mut files = Files::default();
+    // Each life begins a segment, and the second has nothing of the shard of the first.
+    for shard in [ShardId(0), ShardId(1)] {
+        let record = ReplicaRecord { id: ReplicaId(11), stage: Stage::Member(formation()) };
+        writer.replica(shard, &record);
+        writer.want();
+        files.write(&writer.next_write().expect("a write"), usize::MAX);
+        writer = Writer::resume(IDENTITY, SEGMENT, &files.read().expect("a sound log"));
+    }
+    assert_eq!(files.0.len(), 2);
+    files.0.first_entry().expect("a file").get_mut()[FRAME_HEADER_BYTES] ^= 1;
+    assert!(matches!(files.read(), Err(ReadError::Damaged(_))));
+}
+
+#[test]
 fn a_log_of_another_core_node_or_cluster_is_foreign() {
     let (play, _) = sealed_log();
     let segments: Vec<_> = play
