@@ -25,6 +25,7 @@ use rustix::fs::{Access, AtFlags, CWD};
 use rustix::io::Errno;
 use shards::wal::current_layout;
 
+use super::segments::is_full;
 use super::{number_in, sync_directory};
 
 /// Cores that a layout can say it has; more are not believed.
@@ -148,7 +149,11 @@ impl DataDirectory {
             lock.rewind()?;
             writeln!(lock, "{}", std::process::id())
         };
-        write_holder(&mut lock).map_err(|error| failed(&at, error))?;
+        // The number only serves a message, and a node on a full disk still has its log.
+        match write_holder(&mut lock) {
+            Err(error) if is_full(&error) => {}
+            written => written.map_err(|error| failed(&at, error))?,
+        }
         Ok(DataDirectory { path: path.to_owned(), _lock: lock })
     }
 

@@ -32,6 +32,8 @@ use super::segments::{self, Blocks, SegmentFiles, SegmentName};
 const WRITE_DEADLINE: Duration = Duration::from_secs(30);
 /// How often it is looked for.
 const WRITE_RETRY_INTERVAL: Duration = Duration::from_millis(2);
+/// The last write of a log went to one of its last so many segments: one is made ahead of need.
+const END_SEGMENTS: usize = 2;
 
 /// Why a node does not start from its data directory.
 #[derive(Debug, thiserror::Error)]
@@ -101,7 +103,7 @@ impl NodeLogs {
 }
 
 /// A log as one thread found it.
-enum Found {
+pub(super) enum Found {
     Sound(Recovered),
     Foreign(String),
     OtherFormat(ReadError),
@@ -200,11 +202,16 @@ fn read_layout(
 }
 
 /// Reads the log of one core. Returns also how many bytes it has.
-fn read_log(directory: &Path, config: &CoreConfig) -> io::Result<(Found, u64)> {
+pub(super) fn read_log(directory: &Path, config: &CoreConfig) -> io::Result<(Found, u64)> {
     let mut maps = Vec::new();
-    for segment in segments::list(directory)? {
+    let listed = segments::list(directory)?;
+    let end_from = listed.len().saturating_sub(END_SEGMENTS);
+    for (place, segment) in listed.into_iter().enumerate() {
         let file = File::open(&segment.path)?;
         wait_for_writes(&file)?;
+        if place >= end_from {
+            forget_what_is_not_durable(&file)?;
+        }
         // SAFETY: the file belongs to this process, which holds the directory's lock, and nobody
         // writes or truncates it before the map is gone.
         let map = unsafe { Mmap::map(&file) }?;
@@ -260,6 +267,16 @@ fn wait_for_writes(file: &File) -> io::Result<()> {
             Err(TryLockError::Error(error)) => return Err(error),
         }
     }
+}
+
+/// Sees to it that what is read of a file is what a loss of power would leave. After a write has
+/// failed, the cache of the kernel or of the disk may still have its frame. That would count as
+/// durable, and the log would go on behind it, with a gap some day.
+fn forget_what_is_not_durable(file: &File) -> io::Result<()> {
+    file.sync_data()?;
+    // Where this is not allowed, the file is read as it is found.
+    let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
+    Ok(())
 }
 
 /// Brings a map's pages in. A page that the disk cannot read would otherwise end the process when

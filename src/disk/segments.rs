@@ -2,13 +2,13 @@
 //!
 //! A segment is `<number>-<bytes>.log`; the length in the name tells a file that was cut short. A
 //! file becomes one in three steps: it is made under a name of its own, with all its [`Blocks`]; it
-//! is synced, under a name that says it is spare; it is renamed to its number, and the directory is
-//! synced. A released segment becomes a spare again by a rename, without being filled: its old
-//! content does no harm, because every frame names its segment.
+//! is synced; it is renamed to its number, and the directory is synced. A released segment becomes
+//! a spare by a rename, and a later segment by another, without being filled: its old content does
+//! no harm, because every frame names its segment.
 //!
-//! Invariants: segments are removed in the order of their numbers, so that what a crash leaves is
-//! the end of the log and never one with a hole. Not more spares are kept than segments are in use
-//! (at least [`SPARES_MIN`]).
+//! Invariants: segments are removed in the order of their numbers, so that what a crash leaves of a
+//! file system with a journal is the end of the log, and never one with a hole. Not more spares are
+//! kept than segments are in use (at least [`SPARES_MIN`]).
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -23,6 +23,8 @@ use shards::wal::BLOCK_BYTES;
 use super::file::open_direct;
 use super::{number_in, sync_directory};
 
+/// The file that is being made. Its name is none of a spare, since those may be removed.
+const INCOMPLETE: &str = "next.incomplete";
 /// Spares that are kept however small the log is.
 const SPARES_MIN: usize = 2;
 /// Zeroes are written in pieces of this size, in bytes.
@@ -119,7 +121,8 @@ impl SegmentFiles {
                     true => files.spares.push(entry.path()),
                     false => fs::remove_file(entry.path())?,
                 }
-            } else if number_in(&name, "spare-", ".incomplete").is_some() {
+            } else if name == INCOMPLETE || number_in(&name, "spare-", ".incomplete").is_some() {
+                // Earlier versions had the second name for it.
                 fs::remove_file(entry.path())?;
             }
         }
@@ -150,16 +153,9 @@ impl SegmentFiles {
             }
             None => {}
         }
-        // Spares are what an operator removes first from a disk that fills up.
-        while self.spares.last().is_some_and(|spare| is_gone(spare)) {
-            self.spares.pop();
+        if bytes != self.segment_bytes || !self.rename_spare(&path)? {
+            self.make_in_place_of_spares(&path, bytes, blocks)?;
         }
-        let spare = match self.spares.last() {
-            Some(spare) if bytes == self.segment_bytes => spare.clone(),
-            _ => self.make_spare_in_place_of_others(bytes, blocks)?,
-        };
-        fs::rename(&spare, &path)?;
-        self.spares.retain(|known| *known != spare);
         sync_directory(&self.directory)?;
         self.segments.insert(number, segment);
         Ok(path)
@@ -176,13 +172,12 @@ impl SegmentFiles {
         {
             let SegmentName { number, bytes, path } = first.get().clone();
             let spares_max = SPARES_MIN.max(self.segments.range(before..).count());
-            if bytes == self.segment_bytes && self.spares.len() < spares_max && !is_gone(&path) {
-                let spare = self.spare_path("");
-                fs::rename(&path, &spare)?;
+            let spare = self.directory.join(format!("spare-{:010}", self.next_spare));
+            if bytes != self.segment_bytes || self.spares.len() >= spares_max {
+                remove_unless_gone(&path)?;
+            } else if rename_unless_gone(&path, &spare)? {
                 self.next_spare += 1;
                 self.spares.push(spare);
-            } else {
-                remove_unless_gone(&path)?;
             }
             self.segments.remove(&number);
             released += 1;
@@ -214,14 +209,28 @@ impl SegmentFiles {
         (free_bytes, self.spares.len() as u64 * self.segment_bytes)
     }
 
-    fn spare_path(&self, suffix: &str) -> PathBuf {
-        self.directory.join(format!("spare-{:010}{suffix}", self.next_spare))
+    /// Gives a spare this path, if there is one. They are what an operator removes first from a
+    /// disk that fills up.
+    fn rename_spare(&mut self, path: &Path) -> io::Result<bool> {
+        while let Some(spare) = self.spares.last() {
+            let is_renamed = rename_unless_gone(spare, path)?;
+            self.spares.pop();
+            if is_renamed {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Spares count as room, and are of no use for a segment of another length unless they go.
-    fn make_spare_in_place_of_others(&mut self, bytes: u64, blocks: Blocks) -> io::Result<PathBuf> {
+    fn make_in_place_of_spares(
+        &mut self,
+        path: &Path,
+        bytes: u64,
+        blocks: Blocks,
+    ) -> io::Result<()> {
         loop {
-            match (self.make_spare(bytes, blocks), self.spares.last()) {
+            match (self.make(path, bytes, blocks), self.spares.last()) {
                 (Err(error), Some(other)) if is_full(&error) => remove_unless_gone(other)?,
                 (made, _) => return made,
             }
@@ -229,16 +238,14 @@ impl SegmentFiles {
         }
     }
 
-    fn make_spare(&mut self, bytes: u64, blocks: Blocks) -> io::Result<PathBuf> {
-        let (incomplete, spare) = (self.spare_path(".incomplete"), self.spare_path(""));
+    fn make(&self, path: &Path, bytes: u64, blocks: Blocks) -> io::Result<()> {
+        let incomplete = self.directory.join(INCOMPLETE);
         if let Err(error) = make_file(&incomplete, bytes, blocks) {
             // It is named so that nobody takes it for a segment, should this fail too.
             let _ = fs::remove_file(&incomplete);
             return Err(error);
         }
-        fs::rename(&incomplete, &spare)?;
-        self.next_spare += 1;
-        Ok(spare)
+        fs::rename(&incomplete, path)
     }
 }
 
@@ -247,8 +254,12 @@ pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-fn is_gone(path: &Path) -> bool {
-    matches!(path.try_exists(), Ok(false))
+/// Returns whether it was there.
+fn rename_unless_gone(from: &Path, to: &Path) -> io::Result<bool> {
+    match fs::rename(from, to) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        renamed => renamed.map(|()| true),
+    }
 }
 
 fn remove_unless_gone(path: &Path) -> io::Result<()> {
@@ -366,10 +377,11 @@ mod tests {
         assert_eq!(files.release(2).expect("a release"), 1);
         let at = |name: &str| directory.path().join(name);
         fs::write(at("spare-0000000009.incomplete"), b"half").expect("a write");
+        fs::write(at(INCOMPLETE), b"half").expect("a write");
         fs::write(at("spare-0000000008"), b"of another length").expect("a write");
         fs::write(at("not-ours"), b"").expect("a write");
         let mut files = open(directory.path());
-        assert_eq!((files.segments(), files.spares()), (2, 1));
+        assert_eq!((files.segments(), files.spares(), at(INCOMPLETE).exists()), (2, 1, false));
         files.provide(3, BYTES, Blocks::Filled).expect("it is there");
         files.provide(4, BYTES, Blocks::Filled).expect("the spare");
         files.provide(5, BYTES, Blocks::Filled).expect("room");
@@ -417,6 +429,25 @@ mod tests {
         files.spares.iter().for_each(|spare| fs::remove_file(spare).expect("removed"));
         files.provide(5, BYTES, Blocks::Filled).expect("a new file");
         assert_eq!((files.segments(), files.spares()), (2, 0));
+    }
+
+    #[test]
+    fn spares_may_be_removed_at_any_moment() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut files = open(directory.path());
+        std::thread::scope(|scope| {
+            let log = scope.spawn(|| {
+                for number in 1..=40 {
+                    files.provide(number, BYTES, Blocks::Filled).expect("a segment");
+                    files.release(number).expect("a release");
+                }
+            });
+            while !log.is_finished() {
+                for name in names(directory.path()).iter().filter(|it| it.starts_with("spare-")) {
+                    remove_unless_gone(&directory.path().join(name)).expect("removed");
+                }
+            }
+        });
     }
 
     #[test]

@@ -21,7 +21,7 @@ use shards::wal::LogIdentity;
 use super::data_directory::DataDirectory;
 use super::file::SegmentFile;
 use super::provisioner::FileCounts;
-use super::recovery::{RecoveryError, cluster_identity, recover};
+use super::recovery::{RecoveryError, cluster_identity, read_log, recover};
 use super::segments::{self, Blocks, SegmentFiles, is_full};
 use super::writer::{LogWrite, LogWriter};
 use crate::net::readiness::ReadySet;
@@ -412,4 +412,52 @@ fn a_wrong_number_of_cores_hides_no_log() {
     let data = begun_logs(directory.path(), 3);
     fs::write(directory.path().join("logs-2/cores"), "1\n").expect("written");
     assert_eq!(data.layout().expect("it is read").map(|layout| layout.cores), Some(3));
+}
+
+#[test]
+fn a_node_starts_from_its_log_on_a_full_disk() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test = std::thread::spawn(move || {
+        if let Err(error) = mount_small(directory.path(), 8 * BYTES) {
+            eprintln!("skipped: this process may not mount a file system: {error}");
+            return;
+        }
+        drop(begun_logs(directory.path(), 1));
+        // This file system would give the block that the file has to it again.
+        fs::write(directory.path().join("lock"), "").expect("emptied");
+        let filled = fs::write(directory.path().join("ballast"), vec![0; 8 * BYTES as usize]);
+        assert!(filled.is_err_and(|error| is_full(&error)));
+        let data = DataDirectory::open(directory.path()).expect("the directory");
+        assert_eq!(recover(&data, &engine(1, 4)).expect("the log").log_bytes, BYTES);
+    });
+    test.join().expect("the test");
+}
+
+/// Bytes that this thread has had read from disks, if the kernel counts them.
+fn fetched_bytes() -> u64 {
+    let counts = fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
+    let count = counts.lines().find_map(|line| line.strip_prefix("read_bytes: "));
+    count.map_or(0, |count| count.parse().expect("a number"))
+}
+
+#[test]
+fn the_end_of_a_log_is_read_from_the_disk_whatever_the_cache_has() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut files = SegmentFiles::open(directory.path(), BYTES).expect("a directory");
+    let paths = [1, 2].map(|number| files.provide(number, BYTES, Blocks::Filled).expect("room"));
+    let before = fetched_bytes();
+    let contents = paths.each_ref().map(|path| fs::read(path).expect("the segment"));
+    if fetched_bytes() - before < 2 * BYTES {
+        eprintln!("skipped: reads from this file system are not counted");
+        return;
+    }
+    wait_for("both are read from the disk", || {
+        for (path, content) in paths.iter().zip(&contents) {
+            let mut file = fs::File::options().write(true).open(path).expect("the segment");
+            std::io::Write::write_all(&mut file, content).expect("written to the cache");
+        }
+        let before = fetched_bytes();
+        read_log(directory.path(), &engine(1, 4)).expect("an empty log");
+        fetched_bytes() - before >= 2 * BYTES
+    });
 }
