@@ -382,6 +382,11 @@ impl Client {
         self.resume_if_due();
     }
 
+    /// See [`Session::has_waiting_messages`].
+    pub fn has_waiting_messages(&self) -> bool {
+        self.session.has_waiting_messages()
+    }
+
     /// The stream, to wait for room on.
     pub fn stream(&self) -> Rc<Stream> {
         self.stream.clone()
@@ -921,6 +926,7 @@ pub async fn serve_client(shared: Rc<Shared>, id: ConnectionId, stream: Rc<Strea
     while !shared.stop_listening(id) {
         yield_now().await;
     }
+    shared.see_messages_off(id).await;
     if lingers || !shared.stopping.get() {
         stream.end_in_order_on_close();
     }

@@ -116,6 +116,8 @@ mod tests;
 const STOP_DEADLINE: Duration = Duration::from_secs(3);
 /// How often a stopping core looks whether they have.
 const STOP_POLL: Duration = Duration::from_millis(5);
+/// How often a connection that has ended looks whether its messages have left.
+const MESSAGES_POLL: Duration = Duration::from_millis(10);
 /// How often connections and totals are looked after.
 const LOOK_AFTER_INTERVAL: Duration = Duration::from_secs(1);
 /// Between some connections and the next.
@@ -508,6 +510,22 @@ impl Shared {
     /// Ends some subscriptions of a connection. Says whether none is left.
     fn stop_listening(&self, id: ConnectionId) -> bool {
         self.state.borrow_mut().pubsub.listeners.leave_some(id.0)
+    }
+
+    /// Keeps a connection that has ended until what it has to publish behind its writes has left.
+    /// Those are carried out without it, and listeners would not hear of them.
+    async fn see_messages_off(&self, id: ConnectionId) {
+        let waits =
+            || self.state.borrow().clients.get(id).is_some_and(|it| it.has_waiting_messages());
+        if !waits() {
+            return;
+        }
+        // Every write is answered by its deadline, or soon behind it.
+        let patience_ns = 2 * self.state.borrow().facts.request_deadline.0;
+        let deadline_ns = clock::monotonic().0 + patience_ns;
+        while waits() && clock::monotonic().0 < deadline_ns {
+            sleep(MESSAGES_POLL).await;
+        }
     }
 
     fn remove_client(&self, id: ConnectionId) {

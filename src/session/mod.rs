@@ -199,9 +199,9 @@ impl Session {
         connection.release_messages(pubsub, buffers);
     }
 
-    /// Whether messages wait for the replies to writes.
+    /// Whether messages wait for the replies to writes, and will be published with those.
     pub fn has_waiting_messages(&self) -> bool {
-        self.connection.has_waiting_messages()
+        self.connection.has_waiting_messages() && !self.connection.replies.is_overflowed()
     }
 
     /// Lets the scripts begin that have waited for other requests: called when any were answered.

@@ -3,12 +3,13 @@
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::pin::pin;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use proto::limits::OUTPUT_BYTES_MAX;
 
 use super::{DEADLINE, Plan, exchange, expect_end, open_by_hand, wait_until};
-use crate::core_loop::client::Next;
+use crate::core_loop::client::{Next, serve_client};
 use crate::core_loop::turn::FollowUps;
 use crate::net::readiness::ReadySet;
 use crate::net::runtime::on_an_executor;
@@ -145,4 +146,48 @@ fn a_reset_ends_the_waits_for_input_and_for_room() {
         assert!(with_deadline(DEADLINE, writable).await.is_some());
         expect_reset(&mut far);
     });
+}
+
+#[test]
+fn what_follows_a_write_is_published_although_the_connection_breaks_before_the_commit() {
+    for request in ["MULTI\r\nSET k v\r\nPUBLISH c m\r\nEXEC\r\n", "SET k v\r\nPUBLISH c m\r\n"] {
+        on_an_executor(move || async move {
+            let shared = Plan::single().assemble().shared;
+            let [(listener, mut listens), (id, mut far)] = [(); 2].map(|()| open_by_hand(&shared));
+            let turn = || {
+                let state = &mut *shared.state.borrow_mut();
+                state.turn(&mut FollowUps::default());
+                state.flush_dirty(&mut Vec::new());
+                state.counters.client_bytes_out
+            };
+            listens.write_all(b"SUBSCRIBE c\r\n").expect("sent");
+            wait_until("it listens", || {
+                shared.read_client(listener);
+                turn() > 0
+            });
+            exchange(&mut listens, b"", b"*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n");
+            far.write_all(request.as_bytes()).expect("sent");
+            wait_until("it is read", || {
+                shared.read_client(id);
+                !shared.state.borrow().batch.is_empty()
+            });
+            let stream = shared.state.borrow().clients.get(id).expect("a client").stream();
+            shared.state.borrow_mut().flush_client_rest(id, false);
+            let mut serving = pin!(serve_client(shared.clone(), id, stream));
+            let has_ended =
+                serving.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();
+            let before = shared.state.borrow().counters.client_bytes_out;
+            wait_until("the listener is told", || turn() > before);
+            exchange(&mut listens, b"", b"*3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\nm\r\n");
+            assert!(
+                !has_ended
+                    && !shared
+                        .state
+                        .borrow()
+                        .clients
+                        .get(id)
+                        .is_some_and(|it| it.has_waiting_messages())
+            );
+        });
+    }
 }
