@@ -134,6 +134,8 @@ struct Taker {
     /// The key that it was last offered. It is not in that line any more.
     offered: Option<usize>,
     counted: Option<Counted>,
+    /// Whether it is that of a worker, whose last one has waited.
+    is_awaited: bool,
 }
 
 impl Errand for Taker {
@@ -241,8 +243,13 @@ impl Errand for Taker {
     fn needs_client(&self) -> bool {
         // A client that has sent all that it wants is not gone, but who waits for long must be
         // there. Where the node stops, the input ends by our own doing.
-        let takes_next = matches!(self.phase, Phase::Found(_) | Phase::Unseen(_));
-        !self.is_ending && (takes_next && self.counted.is_some() || self.phase == Phase::Waiting)
+        !self.is_ending
+            && match self.phase {
+                // A worker's first look may have waited for an election.
+                Phase::Found(_) => self.counted.is_some() || self.is_awaited,
+                Phase::Unseen(_) => self.counted.is_some(),
+                phase => phase == Phase::Waiting,
+            }
     }
 
     fn offer(&mut self, part: u32) -> bool {
@@ -627,6 +634,7 @@ impl Execution<'_, '_> {
             failure: None,
             offered: None,
             counted: None,
+            is_awaited: self.connection.has_waited && patience != Patience::None,
         }));
     }
 

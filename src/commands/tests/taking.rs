@@ -192,6 +192,18 @@ fn nothing_is_taken_behind_a_partition_for_a_client_that_has_gone_meanwhile() {
 }
 
 #[test]
+fn nothing_is_taken_for_a_worker_that_has_gone_during_its_first_look() {
+    for (command, needs_client) in [("BRPOP a 2\r\n", true), ("LMPOP 1 a LEFT\r\n", false)] {
+        let mut rig = Rig::new(PortKind::AnyCore);
+        dialogue(&mut rig, &[("BRPOP a 1", "*-1"), ("RPUSH a job", ":1")]);
+        rig.feed(command.as_bytes());
+        rig.answer();
+        assert_eq!(rig.session.needs_client(), needs_client, "{command}");
+        assert!(text(&rig.exchange(b"")).ends_with("job\r\n"));
+    }
+}
+
+#[test]
 fn no_reply_is_kept_back_for_a_command_that_waits_for_other_clients() {
     let mut rig = Rig::new(PortKind::AnyCore);
     rig.feed(b"PING\r\nBLPOP jobs 0\r\n");
