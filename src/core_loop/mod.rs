@@ -85,9 +85,10 @@ use crate::net::readiness::ReadySet;
 use crate::net::runtime::{spawn, yield_now};
 use crate::net::stream::Stream;
 use crate::net::timers::{self, sleep};
-use crate::peers::inbound::{STRANGERS_MAX, serve_peer};
+use crate::peers::inbound::serve_peer;
 use crate::peers::lives::Outlived;
 use crate::peers::outbound::{attend, keep_link};
+use crate::peers::strangers::Strangers;
 use crate::peers::{PeerConfig, Peers};
 use crate::pubsub::PubSub;
 use crate::session::clients::ClientDirectory;
@@ -191,7 +192,7 @@ pub struct Shared {
     /// Room for clients that are being turned away.
     refusals: Seats,
     /// Room for connections of peers that have not greeted.
-    pub strangers: Seats,
+    pub strangers: Strangers,
     /// What was last said about each peer that was refused.
     complaints: RefCell<std::collections::BTreeMap<Address, String>>,
     /// Whether it was said that one speaks another version, and so cannot say who it is.
@@ -326,7 +327,7 @@ fn assemble(start: CoreStart) -> io::Result<Assembled> {
         stopping: Cell::new(false),
         listeners: RefCell::default(),
         refusals: Seats::new(REFUSALS_MAX),
-        strangers: Seats::new(STRANGERS_MAX),
+        strangers: Strangers::default(),
         complaints: RefCell::default(),
         has_met_other_version: Cell::new(false),
     };

@@ -16,6 +16,7 @@ use socket2::Socket;
 use super::lives::Unwelcome;
 use super::outbound::receive_some;
 use super::reader::{read_bulk_lane, read_turn_lane};
+use super::strangers::Seat;
 use super::{BULK_DEADLINE, SILENCE_DEADLINE, address, endpoint};
 use crate::certificates::Certificates;
 use crate::core_loop::Shared;
@@ -31,10 +32,6 @@ pub const MEETING_DEADLINE: Duration = Duration::from_secs(3);
 const MEETING_PAUSE: Duration = Duration::from_millis(5);
 /// How long a refusal may take to be read before the connection closes.
 const REFUSAL_LINGER: Duration = Duration::from_millis(200);
-
-/// Connections that have not greeted, at a time: as many as a cluster opens at once, and no more
-/// than leave descriptors for clients.
-pub const STRANGERS_MAX: usize = 1_024;
 
 /// What a connection is opened for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,12 +52,8 @@ pub async fn serve_peer(shared: Rc<Shared>, socket: Socket) {
     if stream.give_up_after(SILENCE_DEADLINE).is_err() {
         return;
     }
-    if !shared.strangers.take() {
-        return;
-    }
-    let accepted = greet(&shared, &stream).await;
-    shared.strangers.leave();
-    let Some((hello, purpose)) = accepted else { return };
+    let Some(seat) = shared.strangers.seat(&stream) else { return };
+    let Some((hello, purpose)) = greet(&shared, &stream, seat).await else { return };
     let from = address(hello.from);
     match purpose {
         Purpose::Call => {
@@ -80,7 +73,11 @@ pub async fn serve_peer(shared: Rc<Shared>, socket: Socket) {
 }
 
 /// Receives a greeting and answers it. Returns it if it was accepted.
-async fn greet(shared: &Rc<Shared>, stream: &Rc<Stream>) -> Option<(Hello, Purpose)> {
+async fn greet(
+    shared: &Rc<Shared>,
+    stream: &Rc<Stream>,
+    seat: Seat<'_>,
+) -> Option<(Hello, Purpose)> {
     let challenge = match shared.state.borrow().peers.config().passwords.are_set() {
         true => Some(startup::random().ok()?),
         false => None,
@@ -93,7 +90,7 @@ async fn greet(shared: &Rc<Shared>, stream: &Rc<Stream>) -> Option<(Hello, Purpo
         bytes.clear();
         hello = receive_greeting(shared, stream, &mut bytes).await?;
     }
-    match welcome(shared, &hello, challenge.unwrap_or_default()).await {
+    match welcome(shared, &hello, challenge.unwrap_or_default(), &seat).await {
         // Who has given up waiting must not take the place of his next attempt.
         Ok(_) if stream.has_hung_up() => None,
         Ok(purpose) => {
@@ -133,8 +130,14 @@ fn send_all(stream: &Stream, bytes: &[u8]) -> Option<()> {
 
 /// What a greeting is accepted for, or why the peer is refused. It has to have been made for this
 /// challenge.
-async fn welcome(shared: &Shared, hello: &Hello, challenge: u64) -> Result<Purpose, String> {
+async fn welcome(
+    shared: &Shared,
+    hello: &Hello,
+    challenge: u64,
+    seat: &Seat<'_>,
+) -> Result<Purpose, String> {
     let purpose = check(shared, hello, challenge)?;
+    seat.keep();
     if purpose != Purpose::Bulk {
         shared.state.borrow().peers.nudge(address(hello.from).node);
     }

@@ -25,6 +25,7 @@ pub mod lives;
 pub mod long_frame;
 pub mod outbound;
 pub mod reader;
+pub mod strangers;
 mod stride;
 pub mod writer;
 

@@ -18,6 +18,7 @@ use crate::net::stream::{Stream, socket_pair};
 use crate::passwords::Passwords;
 use crate::peers::outbound::attend;
 use crate::peers::reader::read_turn_lane;
+use crate::peers::strangers::STRANGERS_MAX;
 use crate::peers::{Need, Peers, Pending};
 
 fn three_nodes(cores: u16) -> (Plan, Vec<Option<TestNode>>) {
@@ -252,6 +253,21 @@ fn who_is_called_hears_and_speaks_on_one_connection() {
     wait_until("the link is down", || pair.links() == 0);
     // The node may have restarted, and has to be met anew then.
     expect_frame(&mut pair.call(200));
+}
+
+#[test]
+fn connections_that_say_nothing_keep_no_node_out() {
+    let pair = Pair::playing(1);
+    let crowd =
+        || -> Vec<_> { (0..STRANGERS_MAX + 1).map(|_| connect(pair.real.cores[0].peer)).collect() };
+    let _before = crowd();
+    let mut call = pair.greet(Lane::Turn, 100);
+    expect_closed(&mut pair.answer(100, &[]));
+    assert_eq!(refusal(&mut call), None);
+    let mut behind = crowd();
+    expect_closed(&mut behind[0]);
+    call.write_all(&frame()).expect("written");
+    pair.expect_frames_in(1);
 }
 
 #[test]

@@ -1,0 +1,72 @@
+//! The connections to a core's peer port that have not been accepted yet.
+//!
+//! Anybody may open one, so they are bounded. Where there is no room, the oldest that has not shown
+//! the password goes, and not the newest: a node greets within two round trips, and whoever only
+//! holds connections open would otherwise keep it out.
+//!
+//! What it does not do: hold against who opens as many again within those round trips.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::net::Shutdown;
+use std::rc::Rc;
+
+use crate::net::stream::Stream;
+
+/// Connections that have not greeted, at a time: as many as a cluster opens at once, and no more
+/// than leave descriptors for clients.
+pub const STRANGERS_MAX: usize = if cfg!(test) { 32 } else { 1_024 };
+/// Those that were sent away and have not noticed yet come on top. Beyond that the newest goes.
+const LEAVING_MAX: usize = 128;
+
+/// See the module's description.
+#[derive(Default)]
+pub struct Strangers(RefCell<Room>);
+
+#[derive(Default)]
+struct Room {
+    /// Those that may be sent away, by the order in which they came.
+    unknown: BTreeMap<u64, Rc<Stream>>,
+    /// All that have a seat.
+    seated: usize,
+    arrivals: u64,
+}
+
+/// The place of one connection, until it is dropped.
+pub struct Seat<'a> {
+    strangers: &'a Strangers,
+    number: u64,
+}
+
+impl Strangers {
+    /// Gives a connection a seat, if need be that of another one, which is shut down.
+    pub fn seat(&self, stream: &Rc<Stream>) -> Option<Seat<'_>> {
+        let mut room = self.0.borrow_mut();
+        if room.seated >= STRANGERS_MAX + LEAVING_MAX {
+            return None;
+        }
+        if room.seated >= STRANGERS_MAX {
+            room.unknown.pop_first()?.1.shutdown(Shutdown::Both);
+        }
+        let number = room.arrivals;
+        room.unknown.insert(number, stream.clone());
+        room.arrivals += 1;
+        room.seated += 1;
+        Some(Seat { strangers: self, number })
+    }
+}
+
+impl Seat<'_> {
+    /// Its greeting is that of a node, and it is not sent away while it waits to be met.
+    pub fn keep(&self) {
+        self.strangers.0.borrow_mut().unknown.remove(&self.number);
+    }
+}
+
+impl Drop for Seat<'_> {
+    fn drop(&mut self) {
+        let mut room = self.strangers.0.borrow_mut();
+        room.unknown.remove(&self.number);
+        room.seated -= 1;
+    }
+}
