@@ -17,6 +17,7 @@ use shards::ids::{CoreIndex, Eviction};
 use super::collector::{Collector, NodeReport, REUSE_TIME};
 use super::fetch::Wire;
 use super::view::{LimitsView, LimitsWish};
+use crate::core_loop::refusal::NO_ROOM;
 
 /// How long the shards may take to agree: longer than a request may wait.
 const AGREEMENT_DEADLINE: Duration = Duration::from_secs(5);
@@ -113,6 +114,9 @@ pub async fn set_limits(
     let answer = answer.map_err(|_| LimitsError::Unknown)??;
     match answer.as_str() {
         "+OK" => limits_after(collector, wish).await.map_err(LimitsError::NotShown),
+        other if other.as_bytes() == NO_ROOM.trim_ascii_end() => {
+            Err(LimitsError::Unreachable(std::io::Error::other("it has `connections_max` of them")))
+        }
         other => match other.strip_prefix("-ERR ") {
             Some(reason) => Err(LimitsError::Refused(reason.to_owned())),
             None => Err(LimitsError::Unknown),

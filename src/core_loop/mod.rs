@@ -34,7 +34,7 @@ mod log;
 mod messages;
 mod notes;
 mod offers;
-mod refusal;
+pub mod refusal;
 mod rest;
 mod seats;
 mod shares;

@@ -118,3 +118,16 @@ fn the_command_line_changes_the_limit_of_all_nodes_or_says_why_not() {
     });
     assert_eq!(held(&cluster, 3).1, 12 << 20);
 }
+
+#[test]
+fn a_node_without_room_for_a_connection_says_that_it_has_changed_no_limit() {
+    let extra = vec!["--connections-max=1".to_owned()];
+    let cluster = Cluster::start(Shape { nodes: 1, extra, ..Shape::default() });
+    let mut seated = None;
+    cluster.wait("a client has the only seat", DEADLINE, || {
+        let answer = seated.insert(cluster.resp(1, 7400)).call(&[b"PING"]);
+        answer.is_ok_and(|answer| answer.text() == "PONG")
+    });
+    let (is_done, text) = limits(&cluster, 1, &["set", "--eviction", "sieve"]);
+    assert!(!is_done && text.contains("`connections_max`") && text.contains("nothing"), "{text}");
+}
