@@ -583,9 +583,9 @@ impl Shared {
     async fn stop(self: &Rc<Self>) {
         self.stopping.set(true);
         self.dismiss_clients();
-        let mut polls = STOP_DEADLINE.as_millis() / STOP_POLL.as_millis();
-        while !self.state.borrow().seats.are_free() && polls > 0 {
-            polls -= 1;
+        // By the clock, as the control thread waits: the sleeps of a busy core take longer.
+        let deadline_ns = clock::monotonic().0 + STOP_DEADLINE.as_nanos() as u64;
+        while !self.state.borrow().seats.are_free() && clock::monotonic().0 < deadline_ns {
             sleep(STOP_POLL).await;
         }
         let mut state = self.state.borrow_mut();
