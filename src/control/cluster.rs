@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use shards::ids::{NodeId, ShardId};
+use shards::placement::Placement;
 use tokio::task::JoinSet;
 
 use super::collector::Collector;
@@ -26,14 +27,13 @@ pub async fn all_shards(collector: &Collector) -> ShardsView {
     let nodes = other_nodes(collector);
     let answers = ask_nodes::<ShardsView>(collector, nodes.clone(), "/v1/shards?local=true").await;
     let unanswered = unanswered(&nodes, &answers);
-    let holds =
-        |node, view: &ShardView| collector.placement().rank(ShardId(view.shard), node).is_some();
+    let weight = |view: &ShardView, node| weight(view, node, collector.placement());
     let mut tellers = vec![collector.config().node; shards.len()];
     for (node, answer) in answers {
         for theirs in answer.shards {
             let place = usize::from(theirs.shard);
             if let (Some(ours), Some(teller)) = (shards.get_mut(place), tellers.get_mut(place))
-                && weight(&theirs, holds(node, &theirs)) > weight(ours, holds(*teller, ours))
+                && weight(&theirs, node) > weight(ours, *teller)
             {
                 (*ours, *teller) = (theirs, node);
             }
@@ -74,15 +74,20 @@ fn other_nodes(collector: &Collector) -> BTreeSet<NodeId> {
     collector.placement().nodes().iter().copied().filter(|node| *node != own).collect()
 }
 
-/// How much a node's view of a shard counts: the newer one, then that of the leader itself, then
-/// that of a node which `has_replica`. The others never hear that a leader is gone.
-fn weight(view: &ShardView, has_replica: bool) -> impl Ord {
+/// How much the view that `teller` has of a shard counts: the newer one, then that of the leader
+/// itself, then that of a member of its group, then that of a node which is to have a replica. The
+/// others never hear that a leader is gone.
+fn weight(view: &ShardView, teller: NodeId, placement: &Placement) -> impl Ord + use<> {
+    let is_home = placement.rank(ShardId(view.shard), teller).is_some();
+    let is_member = view.replicas.iter().any(|replica| {
+        replica.node == teller.0 && !matches!(replica.role, RoleView::Outside | RoleView::Stopped)
+    });
     let leader = view.leader.as_ref().map(|leader| leader.node);
     let told_by_leader = view
         .replicas
         .iter()
         .any(|replica| Some(replica.node) == leader && replica.role == RoleView::Leader);
-    (view.term, told_by_leader, has_replica, leader.is_some())
+    (view.term, told_by_leader, is_member, is_home, leader.is_some())
 }
 
 /// Asks several nodes at once, and gives the answers of those that gave one.

@@ -422,9 +422,9 @@ fn newest_leaders(cores: &[Option<CoreReport>], shards: usize) -> Vec<LeaderView
         core.leaders.iter().enumerate().for_each(|(shard, view)| hear(shard, *view));
         core.shards.iter().for_each(|own| hear(usize::from(own.shard.0), own.leader));
     }
-    // Without a majority no term ends, and only replicas notice that its leader is gone.
+    // Without a majority no term ends, and only a shard's home notices that its leader is gone.
     let replicas = cores.iter().flatten().flat_map(|core| &core.shards);
-    for own in replicas.filter(|own| !matches!(own.role, Role::Outside | Role::Stopped)) {
+    for own in replicas.filter(|own| own.role != Role::Stopped) {
         if let Some(known) = newest.get_mut(usize::from(own.shard.0))
             && known.term == own.leader.term
         {

@@ -62,6 +62,10 @@ struct Script {
     /// A node whose replicas are late with applying.
     late: Option<NodeId>,
     is_slow_to_confirm: bool,
+    /// A node that waits to be taken into its groups.
+    outside: Option<NodeId>,
+    /// Nodes whose replicas have noticed that their leaders are gone. Their other cores have not.
+    bereft: BTreeSet<NodeId>,
 }
 
 type SharedScript = Arc<Mutex<Script>>;
@@ -76,8 +80,11 @@ fn report(config: &NodeConfig, core: CoreIndex, script: &Script) -> CoreReport {
         term: Term(script.leaders.get(&shard).map_or(0, |node| 3 + u64::from(node.0))),
         leader: script.leaders.get(&shard).copied(),
     };
+    let is_bereft = script.bereft.contains(&config.node);
+    let is_outside = script.outside == Some(config.node);
     let status = |shard: ShardId| {
-        let leads = script.leaders.get(&shard) == Some(&config.node);
+        let leads = script.leaders.get(&shard) == Some(&config.node) && !is_bereft && !is_outside;
+        let other_role = if is_outside { Role::Outside } else { Role::Follower };
         let replica = |node: NodeId| ReplicaStatus {
             node,
             role: if node == config.node { Role::Leader } else { Role::Follower },
@@ -92,9 +99,9 @@ fn report(config: &NodeConfig, core: CoreIndex, script: &Script) -> CoreReport {
         };
         ShardStatus {
             shard,
-            role: if leads { Role::Leader } else { Role::Follower },
+            role: if leads { Role::Leader } else { other_role },
             health: script.health.get(&(config.node, shard)).copied().unwrap_or_default(),
-            leader: view(shard),
+            leader: LeaderView { leader: view(shard).leader.filter(|_| !is_bereft), ..view(shard) },
             commit: script.leader_commit.filter(|_| leads).unwrap_or(Index(90)),
             applied: Index(90),
             is_late: script.late == Some(config.node),
@@ -305,6 +312,22 @@ fn a_dead_node_leaves_its_shards_as_the_others_know_them() {
     assert_eq!(orphan.replicas[0].role, RoleView::Follower);
     let replicas: ReplicasView = cluster.view(1, "/v1/replicas");
     assert_eq!((view.unanswered, replicas.unanswered), (vec![2], vec![2]));
+}
+
+#[test]
+fn a_node_that_was_not_taken_in_yet_keeps_no_dead_leader_in_office() {
+    // The other node has noticed, or it is gone as well.
+    for (bereft, nodes) in [(NodeId(2), 2), (NodeId(1), 1)] {
+        let mut cluster = cluster();
+        cluster.nodes.truncate(nodes);
+        locked(&cluster.script).outside = Some(NodeId(1));
+        locked(&cluster.script).bereft.insert(bereft);
+        let deadline = Instant::now() + DEADLINE;
+        let shards = || cluster.view::<ShardsView>(1, "/v1/shards").shards;
+        while shards().iter().any(|shard| shard.leader.is_some()) {
+            assert!(Instant::now() < deadline, "{:?}", shards());
+        }
+    }
 }
 
 #[test]
