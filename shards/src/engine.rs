@@ -883,7 +883,8 @@ impl Core {
         };
         let goes_on = replica.end_turn(now, &mut self.journal, &mut courier);
         let (view, leads, has_stopped) = (replica.view(), replica.leads(), replica.has_stopped());
-        let wants_removal = replica.wants_removal();
+        let (wants_removal, has_unheard_term) =
+            (replica.wants_removal(), replica.has_unheard_term());
         let calm = replica.calm(self.config.calm_ticks_max);
         let is_held = self.journal.is_busy() && replica.has_to_propose();
         home.is_dirty = self.work.end_part(shard);
@@ -896,11 +897,12 @@ impl Core {
             home.is_held = true;
             self.held.push(shard);
         }
-        // What others said may be newer or older; this replica's own view is told in any case,
+        // What others said may be newer or older; this replica's own view is told all the same,
         // since the cores without a replica hear of most changes from here only.
-        let is_untold = view != home.told;
-        let former = std::mem::replace(&mut home.told, view);
+        // With a term that comes to nothing they would take the leader for a former one.
+        let is_untold = view != home.told && !has_unheard_term;
         if is_untold {
+            let former = std::mem::replace(&mut home.told, view);
             self.tell(shard, view, leads);
             if former.leader == Some(self.own.node) {
                 self.end_transfers_of(shard);

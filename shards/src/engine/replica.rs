@@ -469,6 +469,15 @@ impl Replica {
         }
     }
 
+    /// Whether it stands for election in a term that no other node knows of, since it is not on
+    /// its disk yet. If that fails, the term will never have been.
+    pub fn has_unheard_term(&self) -> bool {
+        let raft = &self.raw.raft;
+        raft.state == StateRole::Candidate
+            && self.awaits_disk
+            && Term(raft.term) > self.durable_term
+    }
+
     /// Takes a command. The caller has made sure that this replica leads.
     pub fn submit(&mut self, parcel: &Parcel<'_>) -> Result<(), Status> {
         assert!(self.leads(), "a command for a replica that does not lead");

@@ -169,6 +169,18 @@ fn the_siblings_of_a_core_whose_disk_has_failed_find_the_next_leader() {
     assert_eq!(believed(&stage, 1)[1], Some(NodeId(2)));
 }
 
+#[test]
+fn the_siblings_of_a_core_whose_disk_fails_as_it_is_to_take_over_stay_with_the_leader() {
+    let options = Options { cores: vec![2; 3], durability: Durability::Fsync, ..quiet() };
+    let mut stage = Stage::settled(options).expect("settled");
+    stage.pass(SECOND).expect("no violation");
+    stage.world.seat_mut(at(2)).expect("it runs").disk_fails = true;
+    stage.transfer(1, 2);
+    stage.pass(3 * SECOND).expect("no violation");
+    assert!(stage.leads(1));
+    assert_eq!(believed(&stage, 2)[1], Some(NodeId(1)));
+}
+
 /// Asks the second core of a node, which has no replica, for a read that a replica may answer.
 fn ask_beside_replica(stage: &mut Stage, node: u16, from: ReadFrom) {
     let mut batch = RequestBatch::default();
