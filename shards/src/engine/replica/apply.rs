@@ -236,8 +236,16 @@ impl Replica {
         courier: &mut Courier<'_>,
     ) -> Result<(), String> {
         prefetch_bytes(data, PREFETCHED_BYTES_MAX);
-        let reader = EntryReader::new(data)
-            .map_err(|error| format!("entry {index} cannot be read: {error}"))?;
+        let reader = match EntryReader::new(data) {
+            Ok(reader) => reader,
+            Err(error) => {
+                // It is not among those any more that are given up when the replica stops.
+                if let Some(own) = &own {
+                    self.fail_proposed(own, Status::ReplicaStopped, Status::ReadTimeout, courier);
+                }
+                return Err(format!("entry {index} cannot be read: {error}"));
+            }
+        };
         courier.work.spend(reader.work() as u64, 0);
         self.begin_entry(now, &reader);
         let epoch = self.formation.as_ref().map_or(0, |formation| formation.epoch);

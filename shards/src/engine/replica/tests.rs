@@ -413,6 +413,31 @@ fn a_change_of_members_of_no_known_kind_stops_the_replica_and_not_the_node() {
 }
 
 #[test]
+fn who_waits_for_an_entry_that_cannot_be_read_is_told_that_the_replica_has_stopped() {
+    let config = CoreConfig { durability: Durability::Memory, ..config() };
+    let formation = Formation { epoch: 1, members: vec![id(1)] };
+    let mut replica = Replica::found(&config, now(), ShardId(0), id(1), formation);
+    let mut journal = journal_in_memory();
+    let (mut command, operation) = (Vec::new(), Operation::Overwrite { offset: 0, value: b"v" });
+    Command { key: b"k", operation }.encode(&mut command);
+    with_courier(|courier| {
+        courier.work.begin_turn(&mut Vec::new());
+        replica.tick(now(), &[], courier);
+        replica.end_turn(now(), &mut journal, courier);
+        let (origin, deadline) = (Origin::Local(Token::default()), Nanos(u64::MAX - 1));
+        let parcel = Parcel { origin, ordered: false, is_read: false, command: &command, deadline };
+        assert_eq!(replica.submit(&parcel), Ok(()));
+        replica.propose_gathered(now());
+        let proposed = replica.raw.raft.raft_log.unstable.entries.last_mut().expect("an entry");
+        proposed.data.pop();
+        (0..3).for_each(|_| _ = replica.end_turn(now(), &mut journal, courier));
+        let answers: Vec<_> = courier.replies.headers.iter().map(|reply| reply.status).collect();
+        assert!(replica.has_stopped());
+        assert_eq!(answers, [Status::ReplicaStopped]);
+    });
+}
+
+#[test]
 fn an_entry_of_a_type_that_no_leader_makes_is_refused() {
     for entry_type in [EntryType::EntryConfChangeV2 as i32, 7] {
         let mut append = message(MessageType::MsgAppend, 1);
