@@ -523,17 +523,6 @@ fn a_key_whose_date_passes_on_the_way_to_its_shard_does_not_stay_for_ever() {
 }
 
 #[test]
-fn a_script_that_sets_the_last_date_there_is_is_done_as_a_whole() {
-    const LAST: &str = "9223372036854775807";
-    let mut rig = Rig::new(PortKind::AnyCore);
-    rig.command("SET k 41");
-    let script =
-        format!("redis.call('SET', 'k', 0, 'PXAT', '{LAST}') return redis.call('INCR', 'k')");
-    assert_eq!(eval_slowly(&mut rig, &script, 10), ":1\r\n");
-    dialogue(&mut rig, &[("GET k", "$1 1"), ("PEXPIRETIME k", &format!(":{LAST}"))]);
-}
-
-#[test]
 fn a_script_that_writes_nothing_is_never_unknown() {
     let mut rig = Rig::new(PortKind::AnyCore);
     rig.feed(b"EVAL \"redis.call('INCR', 'k')\" 1 k\r\nEVAL \"return 1\" 1 k\r\n");

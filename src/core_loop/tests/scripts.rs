@@ -47,3 +47,19 @@ fn a_script_that_waits_for_another_begins_as_soon_as_that_is_answered() {
     let settings = ExecutorSettings { name: "by-hand".to_owned(), cpu: None };
     start_executor(&settings, test).expect("an executor").join().expect("the test holds");
 }
+
+#[test]
+fn a_script_that_sets_the_last_date_there_is_is_done_as_a_whole() {
+    const LAST: &str = "9223372036854775807";
+    let node = Plan { cores: 2, ..Plan::single() }.start(1);
+    let mut client = node.connect();
+    // The shards of the other core have a later time by the end of its loop.
+    let script = format!(
+        "redis.call('SET', KEYS[1], 0, 'PXAT', '{LAST}') for _ = 1, 3e5 do end \
+         return redis.call('INCR', KEYS[1])"
+    );
+    for key in 0..64 {
+        let requests = format!("EVAL \"{script}\" 1 {key}\r\nPEXPIRETIME {key}\r\n");
+        exchange(&mut client, requests.as_bytes(), format!(":1\r\n:{LAST}\r\n").as_bytes());
+    }
+}
