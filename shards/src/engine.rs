@@ -909,7 +909,7 @@ impl Core {
             }
         }
         // One that has stopped hears nothing, so that others know better from then on.
-        let is_current = is_untold || !has_stopped;
+        let is_current = is_untold || !has_stopped && !has_unheard_term;
         if is_current && self.router.observe_own(shard, view) || is_untold {
             self.publish(shard, outputs);
         }

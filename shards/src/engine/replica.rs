@@ -473,7 +473,7 @@ impl Replica {
     /// its disk yet. If that fails, the term will never have been.
     pub fn has_unheard_term(&self) -> bool {
         let raft = &self.raw.raft;
-        raft.state == StateRole::Candidate
+        matches!(raft.state, StateRole::Candidate | StateRole::PreCandidate)
             && self.awaits_disk
             && Term(raft.term) > self.durable_term
     }

@@ -178,7 +178,7 @@ fn the_siblings_of_a_core_whose_disk_fails_as_it_is_to_take_over_stay_with_the_l
     stage.transfer(1, 2);
     stage.pass(3 * SECOND).expect("no violation");
     assert!(stage.leads(1));
-    assert_eq!(believed(&stage, 2)[1], Some(NodeId(1)));
+    assert_eq!(believed(&stage, 2), [Some(NodeId(1)); 2]);
 }
 
 /// Asks the second core of a node, which has no replica, for a read that a replica may answer.
