@@ -248,7 +248,10 @@ impl Client {
     /// Lets the scripts begin that have waited for requests which are answered now.
     #[inline]
     pub fn release_scripts(&mut self, now: Nanos, rounds: &mut Rounds, buffers: &mut BufferPool) {
-        self.session.release_scripts(now, rounds, buffers);
+        // Its client may have gone on elsewhere by now.
+        if !self.is_broken {
+            self.session.release_scripts(now, rounds, buffers);
+        }
     }
 
     /// Takes the reply to the script whose place is `sequence`.
