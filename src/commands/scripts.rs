@@ -71,6 +71,7 @@ pub(super) fn load(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>) 
     match execution.context.scripts.lua.compile(digest, text) {
         Ok(()) => {
             execution.context.scripts.texts.add(&execution.context.facts.scripts, digest, text);
+            execution.context.facts.scripts.note_loaded(digest);
             execution.answer(|out, _| encode::bulk(out, digest.to_string().as_bytes()));
         }
         Err(error) => execution.error(&error),

@@ -1,7 +1,8 @@
 //! The texts of the scripts that a node has seen, for EVALSHA on every core of it.
 //!
 //! Where there are more than fit, the oldest go: clients send a script anew when it is not known.
-//! Scripts are not replicated, as in Redis.
+//! Those of SCRIPT LOAD go last, since pipelines rely on them, and some clients send a new text
+//! with each EVAL. Scripts are not replicated, as in Redis.
 //!
 //! The [`Library`] has a lock, for which cores would wait with all their shards. So each has
 //! [`Loans`] of what it uses, and calling a script writes no memory that another core reads.
@@ -55,8 +56,10 @@ impl fmt::Display for Digest {
 #[derive(Debug, Default)]
 struct Shelf {
     texts: HashMap<Digest, Arc<[u8]>>,
-    /// Oldest first.
+    /// Those that were only run, oldest first.
     order: VecDeque<Digest>,
+    /// The same of those that were loaded.
+    loaded: VecDeque<Digest>,
     bytes: usize,
 }
 
@@ -83,8 +86,10 @@ impl Library {
         if let Some(known) = shelf.texts.get(&digest) {
             return known.clone();
         }
-        while shelf.bytes + text.len() > TEXT_BYTES_MAX || shelf.order.len() >= SCRIPTS_MAX {
-            let Some(oldest) = shelf.order.pop_front() else { break };
+        while shelf.bytes + text.len() > TEXT_BYTES_MAX || shelf.texts.len() >= SCRIPTS_MAX {
+            let Some(oldest) = shelf.order.pop_front().or_else(|| shelf.loaded.pop_front()) else {
+                break;
+            };
             let removed = shelf.texts.remove(&oldest).map_or(0, |text| text.len());
             shelf.bytes -= removed;
             self.losses.fetch_add(1, Ordering::SeqCst);
@@ -92,6 +97,15 @@ impl Library {
         shelf.bytes += text.len();
         shelf.order.push_back(digest);
         shelf.texts.entry(digest).or_insert(text.into()).clone()
+    }
+
+    /// Keeps a script that it has for longer than all that were only run.
+    pub fn note_loaded(&self, digest: Digest) {
+        let mut shelf = self.shelf();
+        if let Some(place) = shelf.order.iter().rposition(|known| *known == digest) {
+            shelf.order.remove(place);
+            shelf.loaded.push_back(digest);
+        }
     }
 
     /// The text with this digest.
@@ -190,6 +204,16 @@ mod tests {
         assert_eq!(library.shelf().texts.len(), SCRIPTS_MAX);
         library.clear();
         assert_eq!(library.shelf().texts.len(), 0);
+    }
+
+    #[test]
+    fn scripts_that_were_loaded_are_no_more_than_others_may_be() {
+        let library = Library::default();
+        for text in (0..=SCRIPTS_MAX).map(usize::to_le_bytes) {
+            library.add(digest_of(&text), &text);
+            library.note_loaded(digest_of(&text));
+        }
+        assert_eq!(library.shelf().texts.len(), SCRIPTS_MAX);
     }
 
     #[test]

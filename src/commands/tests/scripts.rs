@@ -523,6 +523,17 @@ fn a_key_whose_date_passes_on_the_way_to_its_shard_does_not_stay_for_ever() {
 }
 
 #[test]
+fn a_script_that_was_loaded_outlasts_any_number_that_are_only_run() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.request(&[b"SCRIPT", b"LOAD", b"return 1"]);
+    for number in 0..40 {
+        let text = format!("return {number} --{}", "x".repeat(500_000));
+        assert_eq!(rig.request(&[b"EVAL", text.as_bytes(), b"0"]), format!(":{number}\r\n"));
+    }
+    dialogue(&mut rig, &[("EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0", ":1")]);
+}
+
+#[test]
 fn a_script_that_writes_nothing_is_never_unknown() {
     let mut rig = Rig::new(PortKind::AnyCore);
     rig.feed(b"EVAL \"redis.call('INCR', 'k')\" 1 k\r\nEVAL \"return 1\" 1 k\r\n");
