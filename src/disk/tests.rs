@@ -223,15 +223,20 @@ fn mount_small(path: &Path, bytes: u64) -> std::io::Result<()> {
     check(unsafe { libc::mount(none.as_ptr(), path.as_ptr(), kind.as_ptr(), 0, size) })
 }
 
+/// Runs a test in a directory that has room for so many bytes, where the system lets it.
+fn on_a_small_disk(bytes: u64, test: fn(&Path)) {
+    let directory = tempfile::tempdir().expect("a directory");
+    let thread = std::thread::spawn(move || match mount_small(directory.path(), bytes) {
+        Ok(()) => test(directory.path()),
+        Err(error) => eprintln!("skipped: this process may not mount a file system: {error}"),
+    });
+    thread.join().expect("the test");
+}
+
 #[test]
 fn spares_give_their_room_to_a_segment_that_is_longer() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let test = std::thread::spawn(move || {
-        if let Err(error) = mount_small(directory.path(), 4 * BYTES) {
-            eprintln!("skipped: this process may not mount a file system: {error}");
-            return;
-        }
-        let mut files = SegmentFiles::open(directory.path(), BYTES).expect("a directory");
+    on_a_small_disk(4 * BYTES, |directory| {
+        let mut files = SegmentFiles::open(directory, BYTES).expect("a directory");
         for number in 1..=3 {
             files.provide(number, BYTES, Blocks::Reserved).expect("room");
         }
@@ -241,18 +246,12 @@ fn spares_give_their_room_to_a_segment_that_is_longer() {
         let refused = files.provide(5, 2 * BYTES, Blocks::Reserved);
         assert!(refused.is_err_and(|error| is_full(&error)));
     });
-    test.join().expect("the test");
 }
 
 #[test]
 fn a_full_disk_makes_writes_wait_until_there_is_room() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let test = std::thread::spawn(move || {
-        if let Err(error) = mount_small(directory.path(), 8 * BYTES) {
-            eprintln!("skipped: this process may not mount a file system: {error}");
-            return;
-        }
-        let ballast = directory.path().join("ballast");
+    on_a_small_disk(8 * BYTES, |directory| {
+        let ballast = directory.join("ballast");
         let at = ballast.clone();
         let (tell, told) = flume::bounded::<Arc<FileCounts>>(1);
         let operator = std::thread::spawn(move || {
@@ -261,7 +260,7 @@ fn a_full_disk_makes_writes_wait_until_there_is_room() {
             fs::remove_file(&at).expect("the ballast");
             wait_for("there is room", || !counts.is_full.load(Ordering::Relaxed));
         });
-        with_writer(directory.path(), async move |mut writer| {
+        with_writer(directory, async move |mut writer| {
             let bytes = vec![7; BLOCK as usize];
             writer.write(block(1, 0, &bytes)).await.expect("a write");
             // Room for the segment after the first, which may be under way, and no other.
@@ -273,11 +272,10 @@ fn a_full_disk_makes_writes_wait_until_there_is_room() {
         });
         operator.join().expect("the operator");
         for segment in 1..=6 {
-            let content = fs::read(path(directory.path(), segment)).expect("a segment");
+            let content = fs::read(path(directory, segment)).expect("a segment");
             assert_eq!(content[0], 7, "segment {segment}");
         }
     });
-    test.join().expect("the test");
 }
 
 fn engine(cores: u16, shards: u16) -> CoreConfig {
@@ -416,21 +414,15 @@ fn a_wrong_number_of_cores_hides_no_log() {
 
 #[test]
 fn a_node_starts_from_its_log_on_a_full_disk() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let test = std::thread::spawn(move || {
-        if let Err(error) = mount_small(directory.path(), 8 * BYTES) {
-            eprintln!("skipped: this process may not mount a file system: {error}");
-            return;
-        }
-        drop(begun_logs(directory.path(), 1));
+    on_a_small_disk(8 * BYTES, |directory| {
+        drop(begun_logs(directory, 1));
         // This file system would give the block that the file has to it again.
-        fs::write(directory.path().join("lock"), "").expect("emptied");
-        let filled = fs::write(directory.path().join("ballast"), vec![0; 8 * BYTES as usize]);
+        fs::write(directory.join("lock"), "").expect("emptied");
+        let filled = fs::write(directory.join("ballast"), vec![0; 8 * BYTES as usize]);
         assert!(filled.is_err_and(|error| is_full(&error)));
-        let data = DataDirectory::open(directory.path()).expect("the directory");
+        let data = DataDirectory::open(directory).expect("the directory");
         assert_eq!(recover(&data, &engine(1, 4)).expect("the log").log_bytes, BYTES);
     });
-    test.join().expect("the test");
 }
 
 /// Bytes that this thread has had read from disks, if the kernel counts them.

@@ -70,3 +70,28 @@ impl Drop for Seat<'_> {
         room.seated -= 1;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::readiness::ReadySet;
+    use crate::net::runtime::on_an_executor;
+    use crate::net::stream::socket_pair;
+
+    #[test]
+    fn who_has_shown_the_password_keeps_his_seat_and_a_flood_is_bounded() {
+        on_an_executor(move || async move {
+            let (set, strangers) = (ReadySet::attended(), Strangers::default());
+            let open = |_| {
+                let (near, far) = socket_pair();
+                (Rc::new(Stream::new(near.into(), &set).expect("a stream")), far)
+            };
+            let all: Vec<_> = (0..STRANGERS_MAX + LEAVING_MAX + 1).map(open).collect();
+            let node = strangers.seat(&all[0].0).expect("room");
+            node.keep();
+            let seats: Vec<_> = all[1..].iter().map(|(near, _)| strangers.seat(near)).collect();
+            assert!(!all[0].0.has_hung_up() && all[1].0.has_hung_up());
+            assert_eq!(seats.iter().position(Option::is_none), Some(seats.len() - 1));
+        });
+    }
+}

@@ -9,6 +9,7 @@ use std::time::Duration;
 use proto::limits::OUTPUT_BYTES_MAX;
 
 use super::{DEADLINE, Plan, exchange, expect_end, open_by_hand, wait_until};
+use crate::core_loop::STOP_DEADLINE;
 use crate::core_loop::client::{Next, serve_client};
 use crate::core_loop::turn::FollowUps;
 use crate::net::readiness::ReadySet;
@@ -174,20 +175,51 @@ fn what_follows_a_write_is_published_although_the_connection_breaks_before_the_c
             let stream = shared.state.borrow().clients.get(id).expect("a client").stream();
             shared.state.borrow_mut().flush_client_rest(id, false);
             let mut serving = pin!(serve_client(shared.clone(), id, stream));
-            let has_ended =
-                serving.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();
+            assert!(serving.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
             let before = shared.state.borrow().counters.client_bytes_out;
             wait_until("the listener is told", || turn() > before);
             exchange(&mut listens, b"", b"*3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\nm\r\n");
-            assert!(
-                !has_ended
-                    && !shared
-                        .state
-                        .borrow()
-                        .clients
-                        .get(id)
-                        .is_some_and(|it| it.has_waiting_messages())
-            );
         });
     }
+}
+
+#[test]
+fn no_script_begins_for_a_connection_that_has_broken_while_it_was_held() {
+    for is_broken in [false, true] {
+        on_an_executor(move || async move {
+            let shared = Plan::single().assemble().shared;
+            let (id, mut far) = open_by_hand(&shared);
+            far.write_all(b"SET k v\r\nEVAL \"return 1\" 1 k\r\n").expect("sent");
+            wait_until("both are taken", || {
+                shared.read_client(id);
+                shared.state.borrow().session_counters.commands == 2
+            });
+            let state = &mut *shared.state.borrow_mut();
+            if is_broken {
+                state.flush_client_rest(id, false);
+            }
+            wait_until("the write is answered", || {
+                state.turn(&mut FollowUps::default());
+                state.clients.get(id).is_some_and(|client| client.in_flight() == 0)
+            });
+            let begun = state.clients.get(id).expect("it is there").replies_to_come();
+            assert_eq!(begun, u32::from(!is_broken));
+        });
+    }
+}
+
+#[test]
+fn a_core_with_long_turns_waits_no_longer_for_its_clients_when_it_stops() {
+    const TURN: Duration = Duration::from_millis(30);
+    on_an_executor(move || async move {
+        let shared = Plan::single().assemble().shared;
+        assert!(shared.state.borrow().seats.take());
+        let (mut stopping, mut turns) = (pin!(shared.stop()), 0);
+        while stopping.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
+            // A slower machine has fewer of them.
+            assert!(TURN * turns < 2 * STOP_DEADLINE);
+            turns += 1;
+            std::thread::sleep(TURN);
+        }
+    });
 }

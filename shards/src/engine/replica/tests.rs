@@ -438,6 +438,17 @@ fn who_waits_for_an_entry_that_cannot_be_read_is_told_that_the_replica_has_stopp
 }
 
 #[test]
+fn a_term_stays_unheard_when_its_election_times_out_before_it_is_durable() {
+    let formation = Formation { epoch: 1, members: vec![id(1), id(2), id(3)] };
+    let mut replica = Replica::found(&config(), now(), ShardId(0), id(1), formation);
+    replica.raw.raft.become_pre_candidate();
+    assert!(!replica.has_unheard_term());
+    replica.raw.raft.become_candidate();
+    replica.raw.raft.become_pre_candidate();
+    assert!(replica.has_unheard_term());
+}
+
+#[test]
 fn an_entry_of_a_type_that_no_leader_makes_is_refused() {
     for entry_type in [EntryType::EntryConfChangeV2 as i32, 7] {
         let mut append = message(MessageType::MsgAppend, 1);
