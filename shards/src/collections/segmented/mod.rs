@@ -139,9 +139,9 @@ impl Segmented {
         }
     }
 
-    /// Bytes of a list that changes have passed by so far, to find their elements.
+    /// Bytes that changes have passed by so far, to find their places: of a list, or of long names.
     pub fn passed_bytes(&self) -> u64 {
-        self.passed_bytes
+        self.passed_bytes + self.by_name().hashed_bytes()
     }
 
     /// A number that is equal for two collections exactly when these are, but for collisions.

@@ -13,6 +13,7 @@
 //! Invariants: no segment and no group is empty; counts, bytes and sum are those of the segments;
 //! by name, the first key is zero, keys rise, and names with equal hashes are in one segment.
 
+mod long_records;
 mod relocation;
 
 use std::ops::Range;
@@ -162,6 +163,8 @@ pub(super) struct Sequence {
     sum: u64,
     /// How often segments were written. It means nothing to other replicas.
     writes: u64,
+    /// Bytes of the names of long records that were hashed. Neither does this.
+    hashed_bytes: u64,
 }
 
 impl Sequence {
@@ -176,6 +179,7 @@ impl Sequence {
             bytes: 0,
             sum: 0,
             writes: 0,
+            hashed_bytes: 0,
         }
     }
 
@@ -202,6 +206,11 @@ impl Sequence {
     /// How often segments were written.
     pub fn writes(&self) -> u64 {
         self.writes
+    }
+
+    /// Bytes of the names of long records that changes have hashed so far.
+    pub fn hashed_bytes(&self) -> u64 {
+        self.hashed_bytes
     }
 
     /// The places of all segments in order.
@@ -613,9 +622,9 @@ impl Sequence {
         answer: &mut Vec<u8>,
     ) -> Result<Changed, Status> {
         let mut new = Vec::with_capacity(SEGMENT_BYTES_MAX);
-        if let Some((place, hash)) = place.and_then(|place| self.bystander(place, call)) {
+        if let Some(bystander) = place.and_then(|place| self.bystander(place, call)) {
             let changed = carry_out(call, None, &mut new, answer)?;
-            self.add_beside(place, hash, Packed::of(&new));
+            self.add_beside(bystander, Packed::of(&new));
             return Ok(changed);
         }
         let old = place.map(|place| self.fetch(place));
@@ -627,44 +636,6 @@ impl Sequence {
             (Becomes::Gone, Some(place)) => self.replace(place, &[]),
         }
         Ok(changed)
-    }
-
-    /// The segment and the hash of its only field, if that is long and a call adds others.
-    #[inline]
-    fn bystander(&self, place: Place, call: &Call<'_>) -> Option<(Place, u64)> {
-        let segment = self.get(place);
-        let is_long = segment.count == 1 && segment.packed().len() > 2 * SEGMENT_BYTES_MAX;
-        let adds = matches!(call.action, Action::Put | Action::Increment | Action::IncrementFloat);
-        if !is_long || !adds || self.kind != Kind::Hash {
-            return None;
-        }
-        let hash = self.hash(self.packed(place).records(self.kind).next()?.name);
-        let mut names = call.elements.flatten().step_by(2);
-        names.all(|name| self.hash(name) != hash).then_some((place, hash))
-    }
-
-    /// Adds fields around such a segment. It comes to the same as if all were cut together, which
-    /// would copy and hash the long one for each short one that comes and goes beside it.
-    fn add_beside(&mut self, place: Place, hash: u64, added: Packed<'_>) {
-        if added.count == 0 {
-            return;
-        }
-        let mut sides = [(0, Vec::new()), (0, Vec::new())];
-        let mut first_behind = u64::MAX;
-        for record in added.records(self.kind) {
-            let other = self.hash(record.name);
-            first_behind = if other > hash { first_behind.min(other) } else { first_behind };
-            let (count, body) = &mut sides[usize::from(other > hash)];
-            *count += 1;
-            body.extend_from_slice(&added.body[record.range()]);
-        }
-        let [front, behind] = sides.each_ref().map(|(count, body)| Packed { count: *count, body });
-        let mut long = self.get(place).clone();
-        let mut pieces = self.cut_by_name(front, long.key, SEGMENT_BYTES_MAX);
-        long.key = if pieces.is_empty() { long.key } else { hash };
-        pieces.push(long);
-        pieces.extend(self.cut_by_name(behind, first_behind, SEGMENT_BYTES_MAX));
-        self.splice(place, 0, 1, pieces);
     }
 
     /// Puts packed members that a sorted set does not have into a segment. It comes to the same as
@@ -797,24 +768,29 @@ impl Sequence {
                 // What grows at the end leaves full segments behind.
                 let target =
                     if place.is_some() && next.is_none() { SEGMENT_BYTES_MAX } else { target };
-                let mut pieces = self.cut_by_place(packed, key, target);
-                if let Some(next) = next {
-                    let step = self.get(next).key.wrapping_sub(key) / (pieces.len() as u64 + 1);
-                    for (number, piece) in (0..).zip(&mut pieces) {
-                        piece.key = key.wrapping_add(number * step);
-                    }
-                }
+                let mut pieces = self.cut_by_place(packed, target);
+                self.label(&mut pieces, key, next);
                 pieces
             }
         }
     }
 
-    fn cut_by_place(&self, packed: Packed<'_>, key: u64, target: usize) -> Vec<Segment> {
+    /// Gives segments by place their keys: from `key` on, and evenly up to that of `next`.
+    fn label(&self, pieces: &mut [Segment], key: u64, next: Option<Place>) {
+        let step = next.map_or(LABEL_STEP, |next| {
+            self.get(next).key.wrapping_sub(key) / (pieces.len() as u64 + 1)
+        });
+        for (number, piece) in (0..).zip(pieces) {
+            piece.key = key.wrapping_add(number * step);
+        }
+    }
+
+    /// The segments have yet to be [labelled](Self::label).
+    fn cut_by_place(&self, packed: Packed<'_>, target: usize) -> Vec<Segment> {
         let mut pieces = Vec::new();
         let (mut start, mut count, mut end) = (0, 0, 0);
         let mut add = |span: Range<usize>, count| {
-            let key = key.wrapping_add(pieces.len() as u64 * LABEL_STEP);
-            pieces.push(Segment::of_parts(&[&packed.body[span]], count, key));
+            pieces.push(Segment::of_parts(&[&packed.body[span]], count, 0));
         };
         for record in packed.records(self.kind) {
             if count > 0 && COUNT_BYTES + record.end - start > target {

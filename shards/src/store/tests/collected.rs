@@ -402,6 +402,8 @@ fn a_change_of_a_long_collection_counts_for_the_segments_that_it_comes_by() {
     work_of("set", Kind::Set, Action::Put, &names[100..]);
     let one = work_of("set", Kind::Set, Action::Put, &names[..1]);
     assert!(work_of("set", Kind::Set, Action::Put, &names[1..100]) > 10 * one);
+    work_of("long", Kind::Set, Action::Put, &[&"long".repeat(250_000)]);
+    assert!(work_of("long", Kind::Set, Action::Put, &["short"]) > 1_000_000);
     work_of("list", Kind::List, Action::Push, &names);
     assert!(work_of("list", Kind::List, Action::Remove, &names[..1]) < 2 * one);
     assert!(work_of("list", Kind::List, Action::Insert, &names[1..3]) < 2 * one);

@@ -1,6 +1,7 @@
 //! What does not show in the records of a sequence: its groups, and which bytes it leaves alone.
 
 use super::*;
+use crate::collections::packed::push_scored;
 use crate::random::SplitMix;
 
 #[test]
@@ -27,29 +28,58 @@ fn the_ends_of_a_long_list_are_found_without_a_look_at_the_rest() {
     assert!(looks.get() < 10);
 }
 
+/// Appends a record of about so many bytes; those with the same letter may be of one name.
+fn push_record(body: &mut Vec<u8>, kind: Kind, letter: u8, bytes: usize, score: usize) {
+    match kind {
+        Kind::Hash => {
+            push_element(body, &[letter]);
+            push_element(body, &vec![2; bytes]);
+        }
+        Kind::SortedSet => push_scored(body, score as f64, &vec![letter; bytes]),
+        _ => push_element(body, &vec![letter; bytes]),
+    }
+}
+
 #[test]
-fn fields_beside_a_long_one_make_the_same_segments_as_a_cut_and_leave_its_bytes_alone() {
-    for seed in 0..500 {
+fn records_beside_a_long_one_make_the_same_segments_as_a_cut_and_leave_its_bytes_alone() {
+    const LONG: u8 = 10;
+    for seed in 0..4_000 {
         let mut random = SplitMix(seed);
         let mut below = |end: usize| random.next() as usize % end;
-        let (mut long, mut fields) = (Vec::new(), Vec::new());
-        push_element(&mut long, b"long");
-        push_element(&mut long, &vec![1; SEGMENT_BYTES_MAX + below(4 * SEGMENT_BYTES_MAX)]);
+        let kind = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::SortedSet][seed as usize % 4];
+        let arrangement =
+            if seed % 4 == 3 { Arrangement::ByPlace } else { Arrangement::ByName(seed) };
+        let (mut long, mut others) = (Vec::new(), Vec::new());
+        let long_bytes = SEGMENT_BYTES_MAX + below(4 * SEGMENT_BYTES_MAX);
+        push_record(&mut long, kind, LONG, long_bytes, 1);
+        let mut is_named = false;
         for _ in 0..1 + below(12) {
-            push_element(&mut fields, &[below(20) as u8]);
-            push_element(&mut fields, &vec![2; below(SEGMENT_BYTES_MAX)]);
+            let letter = below(40) as u8;
+            let bytes = if letter == LONG { long_bytes } else { below(SEGMENT_BYTES_MAX) };
+            push_record(&mut others, kind, letter, bytes, below(3));
+            is_named |= letter == LONG;
         }
-        let mut hash = Sequence::new(Kind::Hash, Arrangement::ByName(seed));
-        hash.fill(Packed { count: 1, body: &long });
-        let (mut cut, place) = (hash.clone(), hash.first().expect("a segment"));
-        let call = Call { elements: Elements::of(&fields), ..Call::new(Kind::Hash, Action::Put) };
+        let mut sequence = Sequence::new(kind, arrangement);
+        sequence.fill(Packed { count: 1, body: &long });
+        if arrangement == Arrangement::ByPlace && below(2) == 0 {
+            // Labels depend on the next segment.
+            let mut next = Vec::new();
+            push_record(&mut next, kind, 99, 1, 9);
+            sequence.push(&next, 1, false);
+        }
+        let (mut cut, place) = (sequence.clone(), sequence.first().expect("a segment"));
+        let call = Call { elements: Elements::of(&others), ..Call::new(kind, Action::Put) };
         let (old, mut new) = (cut.get(place).clone(), Vec::new());
         let changed = carry_out(&call, Some(old.packed()), &mut new, &mut Vec::new());
-        cut.replace(place, &new);
-        assert_eq!(hash.edit(Some(place), &call, &mut Vec::new()), changed, "seed {seed}");
-        hash.check();
-        assert_eq!((hash.sum(), hash.segments), (cut.sum(), cut.segments), "seed {seed}");
-        let is_kept = hash.segments_from(0).any(|one| std::ptr::eq(one.packed(), old.packed()));
-        assert_eq!(is_kept, old.packed().len() > 2 * SEGMENT_BYTES_MAX, "seed {seed}");
+        if changed.is_ok_and(|changed| changed.becomes == Becomes::New) {
+            cut.replace(place, &new);
+        }
+        assert_eq!(sequence.edit(Some(place), &call, &mut Vec::new()), changed, "seed {seed}");
+        sequence.check();
+        let segments = |of: &Sequence| of.segments_from(0).map(Segment::term).collect::<Vec<_>>();
+        assert_eq!(segments(&sequence), segments(&cut), "seed {seed}");
+        let is_kept = sequence.segments_from(0).any(|one| std::ptr::eq(one.packed(), old.packed()));
+        let is_long = old.packed().len() > 2 * SEGMENT_BYTES_MAX;
+        assert!(is_named || is_kept == is_long, "seed {seed}");
     }
 }
