@@ -10,7 +10,11 @@
 //! sent and not answered ends as *unknown*; only its caller knows whether twice is harmless.
 //! A connection that owes only reads is taken for lost when no byte has come for a third of the
 //! deadline, half a second at least, and another server is known. A read that has lost one
-//! connection waits on the next until the deadline.
+//! connection waits on the next until the deadline. Reads that any replica may answer keep away
+//! from one that has failed, for ten seconds.
+//!
+//! A fetch of the map blocks, so only a call that has met a failure or a redirect waits for one,
+//! or a call that would have to connect.
 //!
 //! Commands of one batch for the same slot run in their order unless one is tried again.
 //! For that they share a connection: a slot that the batch writes is read from its leader.
@@ -41,8 +45,12 @@ const MAP_INTERVAL: Duration = Duration::from_millis(100);
 /// Fetches in a row that begin at the same server. It is likelier to answer than any other, but
 /// one that is cut off from its cluster would give an old map for ever.
 const MAP_REPEATS_MAX: u32 = 4;
+/// How the refusal of a node begins that may be cut off from its cluster.
+const CUT_OFF: &str = "CLUSTERDOWN";
 /// Shortest silence after which reads are tried elsewhere, however short the deadline is.
 const SILENCE_MIN: Duration = Duration::from_millis(500);
+/// How long reads keep away from a replica that has failed. Maps go on naming it.
+const AVOIDANCE: Duration = Duration::from_secs(10);
 /// As good as for ever. `Duration::MAX` would be beyond all instants.
 const WAIT_MAX: Duration = Duration::from_secs(u32::MAX as u64);
 /// Wait before the first repetition; it doubles with each, up to `BACKOFF_MAX`.
@@ -114,10 +122,12 @@ pub struct Client {
     map_fetched_at: Option<Instant>,
     /// Who was last asked for the map.
     map_source: Option<Address>,
-    /// How many more fetches begin there; then they begin at the server after it.
+    /// How many more fetches begin there; then they begin at the next other host.
     map_repeats: u32,
     seed_turn: usize,
     picker: Picker,
+    /// The servers that have failed within [`AVOIDANCE`] of the latest failure, and when.
+    failed_at: HashMap<Address, Instant>,
     /// The system's resolver, except in tests, which cannot teach it names.
     look_up: fn(&Address) -> std::io::Result<Vec<SocketAddr>>,
 }
@@ -145,6 +155,8 @@ struct Batch<'a> {
     waiting: HashMap<Token, VecDeque<usize>>,
     /// The jobs that are tried again, by their time and then in their order.
     later: BinaryHeap<Reverse<(Instant, usize)>>,
+    /// Whether a new map may help any of the jobs.
+    needs_map: bool,
     unfinished: usize,
     deadline: Instant,
 }
@@ -188,6 +200,7 @@ impl Client {
             map_repeats: MAP_REPEATS_MAX,
             seed_turn: 0,
             picker: Picker::new(options.read_from),
+            failed_at: HashMap::new(),
             look_up: Address::resolve_all,
             options,
         };
@@ -279,7 +292,8 @@ impl Client {
     /// Adds to a counter and returns its new value.
     ///
     /// # Errors
-    /// See [`Error::class`].
+    /// See [`Error::class`]. A counter of the binary protocol that is beyond `i64::MAX` is counted,
+    /// and ends as [`Error::Protocol`].
     pub fn increment(&mut self, key: &[u8], delta: i64) -> Result<i64, Error> {
         match self.one(Command::Increment { key, delta })? {
             Reply::Counter(counter) => Ok(counter),
@@ -305,6 +319,7 @@ impl Client {
         let mut batch = Batch::new(commands, Instant::now() + self.options.deadline);
         // What happened to the connections since the last call.
         let _ = self.turn(&mut batch, Duration::ZERO);
+        batch.needs_map = self.map_wanted && !commands.iter().all(|one| self.reaches_leader(one));
         while batch.unfinished > 0 {
             self.refresh_map(&batch);
             // That may have taken all the time there was, and nothing is sent after it.
@@ -327,21 +342,32 @@ impl Client {
         batch.outcomes()
     }
 
+    /// Whether there is a connection to who leads the slot of a command by the map.
+    fn reaches_leader(&self, command: &Command<'_>) -> bool {
+        let leader = Picker::leader(&self.map, slot_of(command.key()));
+        let link = leader.and_then(|leader| self.links.get(self.link_of.get(leader)?));
+        link.is_some_and(|link| link.connect_deadline().is_none())
+    }
+
+    /// When the map is fetched for a batch, if at all. Never without [`Routing::Cluster`].
+    fn map_due(&self, batch: &Batch<'_>) -> Option<Instant> {
+        let fetched_at = self.map_fetched_at.filter(|_| self.map_wanted && batch.needs_map)?;
+        Some(fetched_at + MAP_INTERVAL)
+    }
+
     fn refresh_map(&mut self, batch: &Batch<'_>) {
-        if self.options.routing != Routing::Cluster || !self.map_wanted {
-            return;
-        }
         let now = Instant::now();
-        if now >= batch.deadline || self.map_fetched_at.is_some_and(|at| now < at + MAP_INTERVAL) {
+        if now >= batch.deadline || self.map_due(batch).is_none_or(|due| now < due) {
             return;
         }
         let mut servers = self.map.servers().to_vec();
         let Options { seeds, access, read_from, .. } = &self.options;
         servers.extend(seeds.iter().filter(|seed| !self.map.servers().contains(seed)).cloned());
         let source = servers.iter().position(|server| Some(server) == self.map_source.as_ref());
+        let former = source.unwrap_or(0);
+        let first = if self.map_repeats > 0 { former } else { next_host(&servers, former) };
         // A fetch begins after its turn.
-        let repeats = self.map_repeats > 0;
-        let mut turn = source.unwrap_or(0) + servers.len() - usize::from(repeats);
+        let mut turn = first + servers.len() - 1;
         let fetched = fetch_map(&servers, &mut turn, access, *read_from, batch.deadline);
         self.map_source = servers.get(turn).cloned();
         self.map_repeats = match fetched {
@@ -364,7 +390,7 @@ impl Client {
         let connecting = self.links.values().filter_map(Link::connect_deadline);
         let silent = self.links.values().filter_map(|link| self.silence_deadline(link));
         let later = batch.later.peek().map(|Reverse((at, _))| *at);
-        let map = self.map_fetched_at.filter(|_| self.map_wanted).map(|at| at + MAP_INTERVAL);
+        let map = self.map_due(batch);
         connecting.chain(silent).chain(later).chain(map).fold(batch.deadline, Instant::min)
     }
 
@@ -410,7 +436,7 @@ impl Client {
             let Some(job) = batch.jobs.get(index) else { continue };
             let target = match &job.redirect {
                 Some(redirect) => Some(redirect.address.clone()),
-                None => self.target(job, &batch.written),
+                None => self.target(job, &batch.written, now),
             };
             let Some(address) = target else {
                 self.map_wanted = true;
@@ -434,32 +460,38 @@ impl Client {
                 }
             }
         }
-        if !failed.is_empty() {
-            self.server_failed();
-        }
+        failed.keys().for_each(|address| self.server_failed(address));
     }
 
-    fn target(&mut self, job: &Job<'_>, written: &HashSet<u16>) -> Option<Address> {
+    fn target(&mut self, job: &Job<'_>, written: &HashSet<u16>, now: Instant) -> Option<Address> {
         match self.options.routing {
             Routing::Cluster => {
                 let slot = slot_of(job.command.key());
                 if written.contains(&slot) {
                     return Picker::leader(&self.map, slot).cloned();
                 }
-                let picked = self.picker.pick(&self.map, job.command)?;
-                match &job.latest {
-                    // The round robin must not lead a read back to the replica that it has left.
-                    Some(
-                        Error::ConnectionLost { address, .. } | Error::Connect { address, .. },
-                    ) if address == picked => self.picker.pick(&self.map, job.command).cloned(),
-                    _ => Some(picked.clone()),
+                // Where all have failed, it is the one that did so longest ago.
+                let failure = |server: &Address| {
+                    self.failed_at.get(server).copied().filter(|at| now < *at + AVOIDANCE)
+                };
+                let turns =
+                    if self.failed_at.is_empty() { 1 } else { self.map.holders(slot).len() };
+                let mut best = self.picker.pick(&self.map, job.command)?;
+                for _ in 1..turns {
+                    let Some(failed_at) = failure(best) else { break };
+                    let next = self.picker.pick(&self.map, job.command)?;
+                    best = if failure(next) < Some(failed_at) { next } else { best };
                 }
+                Some(best.clone())
             }
-            Routing::Direct => {
-                let turn = self.seed_turn % self.options.seeds.len();
-                self.options.seeds.get(turn).cloned()
-            }
+            Routing::Direct => self.options.seeds.get(self.seed_turn).cloned(),
         }
+    }
+
+    fn new_channel(&self) -> Channel {
+        Channel::new(self.options.protocol, self.options.in_flight_max)
+            .let_in_by(&self.options.access)
+            .reading_from(self.options.read_from)
     }
 
     fn link(&mut self, address: &Address) -> std::io::Result<Token> {
@@ -467,10 +499,7 @@ impl Client {
             return Ok(*token);
         }
         let token = Token(self.next_token);
-        let access = &self.options.access;
-        let channel = Channel::new(self.options.protocol, self.options.in_flight_max)
-            .let_in_by(access)
-            .reading_from(self.options.read_from);
+        let (access, channel) = (&self.options.access, self.new_channel());
         let sockets = (self.look_up)(address)?;
         let deadline = Instant::now() + self.options.connect_timeout;
         let registry = self.poll.registry();
@@ -492,15 +521,29 @@ impl Client {
         // in use.
         match link.channel.is_idle() && link.connect_deadline().is_none() {
             true => self.map_wanted = true,
-            false => self.server_failed(),
+            false => self.server_failed(&link.address),
         }
         Some(link)
     }
 
-    fn server_failed(&mut self) {
+    fn server_failed(&mut self, server: &Address) {
         self.map_wanted = true;
-        if self.options.routing == Routing::Direct {
-            self.seed_turn = (self.seed_turn + 1) % self.options.seeds.len();
+        let (now, seeds) = (Instant::now(), &self.options.seeds);
+        if self.options.routing == Routing::Cluster {
+            self.failed_at.retain(|_, at| now < *at + AVOIDANCE);
+            self.failed_at.insert(server.clone(), now);
+            self.distrust_map_of(server);
+        // A seed that has been left says nothing against the one in use.
+        } else if seeds.get(self.seed_turn) == Some(server) || !seeds.contains(server) {
+            self.seed_turn = (self.seed_turn + 1) % seeds.len();
+        }
+    }
+
+    /// Lets the next fetch begin elsewhere if the map came from the host of this server: seeds and
+    /// maps name different ports of the same node.
+    fn distrust_map_of(&mut self, server: &Address) {
+        if self.map_source.as_ref().is_some_and(|source| source.host == server.host) {
+            self.map_repeats = 0;
         }
     }
 
@@ -566,6 +609,9 @@ impl Client {
                 Verdict::Finished(outcome) => batch.finish(index, outcome),
                 Verdict::Again(error) => {
                     self.map_wanted = true;
+                    if matches!(&error, Error::Refused { text, .. } if text.starts_with(CUT_OFF)) {
+                        self.distrust_map_of(&address);
+                    }
                     batch.again(index, now, error);
                 }
                 Verdict::Redirected(redirect) => {
@@ -622,16 +668,23 @@ impl Client {
     }
 
     /// Closes the links that still owe answers: a late one would be taken for the answer to a later
-    /// command.
+    /// command. One that is still being made goes on without its commands, or a connection that
+    /// takes longer than a call would never be made.
     fn abandon_links(&mut self, batch: &mut Batch<'_>) {
         let owing = |link: &Link| !link.channel.is_idle();
         let tokens: Vec<Token> =
             self.links.iter().filter(|(_, link)| owing(link)).map(|(token, _)| *token).collect();
         for token in tokens {
-            let Some(mut link) = self.remove_link(token) else { continue };
-            let seen = link.is_heard();
-            let connect_deadline = link.connect_deadline();
-            for ticket in link.channel.abandon() {
+            let fresh = self.new_channel();
+            let Some(link) = self.links.get_mut(&token) else { continue };
+            let (seen, connect_deadline) = (link.is_heard(), link.connect_deadline());
+            let mut channel = std::mem::replace(&mut link.channel, fresh);
+            let address = link.address.clone();
+            self.server_failed(&address);
+            if connect_deadline.is_none() {
+                self.remove_link(token);
+            }
+            for ticket in channel.abandon() {
                 let index = ticket as usize;
                 let Some(job) = batch.jobs.get_mut(index) else { continue };
                 let class =
@@ -641,7 +694,7 @@ impl Client {
                     (Some(_), Some(failed @ Error::Connect { .. })) => failed,
                     (Some(_), _) => {
                         let source = std::io::ErrorKind::TimedOut.into();
-                        Error::Connect { address: link.address.clone(), source }
+                        Error::Connect { address: address.clone(), source }
                     }
                     (None, _) => Error::DeadlinePassed { class },
                 };
@@ -662,8 +715,8 @@ impl Client {
         };
         self.abandon_links(batch);
         // A server that has refused for so long is no better than one that is silent.
-        if seed_turn == self.seed_turn && batch.jobs.iter().any(is_refusal) {
-            self.server_failed();
+        if self.options.routing == Routing::Direct && batch.jobs.iter().any(is_refusal) {
+            self.seed_turn = (seed_turn + 1) % self.options.seeds.len();
         }
         for index in 0..batch.jobs.len() {
             let latest = batch.jobs.get_mut(index).and_then(|job| job.latest.take());
@@ -671,6 +724,14 @@ impl Client {
             batch.finish(index, Err(latest.unwrap_or(not_sent)));
         }
     }
+}
+
+/// The next of the servers that is on another host than this one; without any, the very next.
+fn next_host(servers: &[Address], former: usize) -> usize {
+    let host = |place: usize| servers.get(place % servers.len()).map(|server| &server.host);
+    (former + 1..former + servers.len())
+        .find(|next| host(*next) != host(former))
+        .unwrap_or(former + 1)
 }
 
 fn copy_of(error: &std::io::Error) -> std::io::Error {
@@ -735,6 +796,7 @@ impl<'a> Batch<'a> {
             ready: (0..commands.len()).collect(),
             waiting: HashMap::new(),
             later: BinaryHeap::new(),
+            needs_map: false,
             unfinished: commands.len(),
             deadline,
         }
@@ -757,6 +819,7 @@ impl<'a> Batch<'a> {
             job.redirects = 0;
             job.latest = Some(error);
             self.later.push(Reverse((now + backoff, index)));
+            self.needs_map = true;
         }
     }
 
@@ -764,6 +827,7 @@ impl<'a> Batch<'a> {
         if let Some(job) = self.jobs.get_mut(index) {
             job.redirects += 1;
             job.redirect = Some(redirect);
+            self.needs_map = true;
             self.ready.push_back(index);
         }
     }
@@ -807,112 +871,4 @@ impl<'a> Batch<'a> {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::io::{Read, Write};
-    use std::net::TcpListener;
-    use std::sync::atomic::{AtomicUsize, Ordering};
-
-    use super::*;
-
-    const GET: Command<'_> = Command::Get { key: b"k" };
-
-    fn direct(port: u16) -> Client {
-        let seeds = vec![Address { host: "name".into(), port }];
-        let options = Options { routing: Routing::Direct, ..Options::new(seeds) };
-        Client::connect(options).expect("a client")
-    }
-
-    #[test]
-    fn a_server_is_reached_at_a_later_address_of_its_name() {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let mut client = direct(listener.local_addr().expect("an address").port());
-        client.look_up =
-            |address| Ok(vec![([127, 97, 53, 1], 1).into(), ([127, 0, 0, 1], address.port).into()]);
-        std::thread::spawn(move || {
-            let (mut stream, _) = listener.accept().expect("a connection");
-            while stream.read(&mut [0; 64]).is_ok_and(|received| received > 0) {
-                stream.write_all(b"$-1\r\n").expect("sent");
-            }
-        });
-        assert_eq!(client.get(b"k").expect("a miss"), None);
-    }
-
-    #[test]
-    fn a_name_that_is_not_known_is_looked_up_once_for_all_commands() {
-        static LOOKUPS: AtomicUsize = AtomicUsize::new(0);
-        let mut client = direct(1);
-        client.look_up = |_| {
-            LOOKUPS.fetch_add(1, Ordering::Relaxed);
-            Err(std::io::ErrorKind::NotFound.into())
-        };
-        let now = Instant::now();
-        let mut batch = Batch::new(&[GET; 100], now);
-        client.dispatch(&mut batch, now);
-        assert_eq!((LOOKUPS.load(Ordering::Relaxed), batch.later.len()), (1, 100));
-    }
-
-    #[test]
-    fn nothing_is_sent_after_the_deadline() {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let mut client = direct(listener.local_addr().expect("an address").port());
-        client.look_up = |address| Ok(vec![([127, 0, 0, 1], address.port).into()]);
-        let now = Instant::now();
-        let mut batch = Batch::new(&[Command::Delete { key: b"k" }], now);
-        client.route(&mut batch, now);
-        let (mut stream, _) = listener.accept().expect("a connection");
-        for (token, link) in &mut client.links {
-            batch.fill(*token, &mut link.channel);
-        }
-        client.give_up(&mut batch, now);
-        assert_eq!(stream.read(&mut [0; 64]).expect("an end"), 0);
-        assert!(matches!(&batch.outcomes()[..], [Err(error)] if error.class() == Class::NotDone));
-    }
-
-    #[test]
-    fn nothing_is_sent_behind_a_lookup_that_has_outlasted_the_deadline() {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let mut client = direct(listener.local_addr().expect("an address").port());
-        client.options.deadline = Duration::from_millis(20);
-        client.look_up = |address| {
-            std::thread::sleep(Duration::from_millis(50));
-            Ok(vec![([127, 0, 0, 1], address.port).into()])
-        };
-        assert_eq!(client.delete(b"k").expect_err("too late").class(), Class::NotDone);
-    }
-
-    #[test]
-    fn a_server_that_cannot_be_reached_is_left_also_where_nothing_was_sent_to_it() {
-        let mut client = direct(1);
-        client.options.seeds.push(Address { host: "other".into(), port: 1 });
-        client.look_up = |address| Ok(vec![([127, 0, 0, 1], address.port).into()]);
-        let now = Instant::now();
-        client.dispatch(&mut Batch::new(&[GET], now), now);
-        let mut next = Batch::new(&[], now + Duration::from_secs(60));
-        while !client.links.is_empty() && Instant::now() < next.deadline {
-            client.turn(&mut next, Duration::from_millis(10)).expect("a turn");
-        }
-        assert_eq!(client.seed_turn, 1);
-    }
-
-    #[test]
-    fn a_part_of_a_long_value_is_no_silence() {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let mut client = direct(listener.local_addr().expect("an address").port());
-        client.options.seeds.push(Address { host: "other".into(), port: 1 });
-        client.look_up = |address| Ok(vec![([127, 0, 0, 1], address.port).into()]);
-        let (start, hour) = (Instant::now(), Duration::from_secs(3600));
-        let mut batch = Batch::new(&[GET], start + 3 * hour);
-        client.route(&mut batch, start);
-        let (mut stream, _) = listener.accept().expect("a connection");
-        client.dispatch(&mut batch, start);
-        stream.write_all(b"$1000\r\npart").expect("sent");
-        while !client.events.iter().any(|event| event.is_readable()) {
-            client.poll.poll(&mut client.events, None).expect("an event");
-        }
-        client.drive(Token(0), &mut batch, start + hour);
-        client.leave_silent(&mut batch, start + hour);
-        assert_eq!(client.links.len(), 1);
-        client.leave_silent(&mut batch, start + 2 * hour);
-        assert!(client.links.is_empty());
-    }
-}
+mod tests;

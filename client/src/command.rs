@@ -155,7 +155,7 @@ impl<'a> Command<'a> {
             // tell from a value of that length.
             (Command::Increment { .. }, Answer::Value { bytes, .. }) => {
                 let counter = u64::from_be_bytes((*bytes).try_into().ok()?);
-                Some(Reply::Counter(i64::try_from(counter).unwrap_or(i64::MAX)))
+                i64::try_from(counter).ok().map(Reply::Counter)
             }
             _ => None,
         }
@@ -171,5 +171,14 @@ mod tests {
         let expire = Command::Expire { key: b"k", time_to_live: Duration::from_secs(1) };
         let answer = Answer::Value { bytes: b"", flags: 7, version: 1 };
         assert_eq!(expire.reply(&answer), Some(Reply::Existed(true)));
+    }
+
+    #[test]
+    fn a_counter_that_does_not_fit_is_not_given_as_another_number() {
+        let reply = |counter: u64| {
+            let answer = Answer::Value { bytes: &counter.to_be_bytes(), flags: 0, version: 1 };
+            Command::Increment { key: b"k", delta: 1 }.reply(&answer)
+        };
+        assert_eq!([reply(7), reply(1 << 63)], [Some(Reply::Counter(7)), None]);
     }
 }

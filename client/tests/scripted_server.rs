@@ -719,3 +719,61 @@ fn the_longest_duration_is_a_deadline_that_never_comes() {
     let mut client = Client::connect(options).expect("a client");
     assert_eq!(found(client.pipeline(&[Command::Get { key: b"k" }])), ["value"]);
 }
+
+#[test]
+fn later_reads_keep_away_from_a_replica_that_has_failed() {
+    let asked = Arc::new(AtomicUsize::new(0));
+    let asked_by = Arc::clone(&asked);
+    let failing = serve(move |arguments| {
+        asked_by.fetch_add(usize::from(is(arguments, "GET")), Ordering::Relaxed);
+        if is(arguments, "READONLY") { ok() } else { Act::Close }
+    });
+    let leader = lead(vec![failing], |_| bulk("v"));
+    let options = Options { read_from: ReadFrom::Replica, ..Options::new(vec![leader]) };
+    let mut client = Client::connect(options).expect("a client");
+    (0..6).for_each(|_| assert!(client.get(b"k").expect("a value").is_some()));
+    assert_eq!(asked.load(Ordering::Relaxed), 1);
+}
+
+#[test]
+fn no_port_of_a_node_that_is_cut_off_is_asked_for_the_next_map() {
+    let (listener, successor) = reserved();
+    let own = successor.clone();
+    let script = move |words: &[String]| if is(words, "CLUSTER") { slots(&[&own]) } else { ok() };
+    serve_on(listener, Arc::new(script));
+    let listeners = [(); 2].map(|()| TcpListener::bind("127.97.53.2:0").expect("a port"));
+    let core: Address = listeners[0].local_addr().expect("an address").into();
+    let fetches = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&fetches);
+    let script: Arc<Script> = Arc::new(move |arguments: &[String]| {
+        counted.fetch_add(usize::from(is(arguments, "CLUSTER")), Ordering::Relaxed);
+        if is(arguments, "CLUSTER") { slots(&[&core]) } else { Act::Say("-CLUSTERDOWN\r\n".into()) }
+    });
+    let [_, any_core] = listeners.map(|listener| serve_on(listener, Arc::clone(&script)));
+    let mut client = Client::connect(Options::new(vec![any_core, successor])).expect("a client");
+    client.set(b"k", b"v").expect("done by the successor");
+    assert_eq!(fetches.load(Ordering::Relaxed), 1);
+}
+
+#[test]
+fn a_call_whose_server_answers_waits_for_no_map() {
+    let (listener, leader) = reserved();
+    let (own, fetches) = (leader.clone(), Arc::new(AtomicUsize::new(0)));
+    let counted = Arc::clone(&fetches);
+    let script = move |arguments: &[String]| match arguments[0].as_str() {
+        "CLUSTER" if counted.fetch_add(1, Ordering::Relaxed) == 0 => slots(&[&own]),
+        "CLUSTER" => Act::Close,
+        "GET" => bulk("v"),
+        _ => Act::Say("-TRYAGAIN electing\r\n".into()),
+    };
+    serve_on(listener, Arc::new(script));
+    let mut client = short(Options::new(vec![leader]));
+    client.set(b"k", b"v").expect_err("refused");
+    // The refusals may have cost the connection.
+    client.get(b"k").expect("a value");
+    let (before, began) = (fetches.load(Ordering::Relaxed), Instant::now());
+    while began.elapsed() < Duration::from_millis(300) {
+        client.get(b"k").expect("a value");
+    }
+    assert_eq!(fetches.load(Ordering::Relaxed), before);
+}
