@@ -252,7 +252,12 @@ impl Encryption {
                 _ => {}
             }
             is_drained = RECEIVED.with_borrow_mut(|buffer| {
-                Ok::<_, io::Error>(match carrier.receive(buffer)? {
+                let received = match carrier.receive(buffer) {
+                    // An error would hide what has been given away.
+                    Err(_) if sink.room < room => Transfer::End,
+                    received => received?,
+                };
+                Ok::<_, io::Error>(match received {
                     Transfer::Bytes(count) => {
                         self.decrypt(&buffer[..count], &mut sink, carrier)?;
                         count < buffer.len()
@@ -314,7 +319,11 @@ impl Encryption {
             self.connection.read_tls(&mut received)?;
             let processed = self.connection.process_new_packets();
             // The handshake's next step, or what is wrong.
-            self.flush(carrier)?;
+            let flushed = self.flush(carrier);
+            // Who takes no more may have answered before. The next send tells of that.
+            if self.is_shaking_hands() {
+                flushed?;
+            }
             self.decrypted_bytes = processed.map_err(invalid)?.plaintext_bytes_to_read();
         }
         Ok(())
@@ -478,6 +487,41 @@ mod tests {
             let (mut client, mut server) = pair("node");
             transport(&mut client, &mut server, piece, room);
             transport(&mut server, &mut client, piece, room);
+        }
+    }
+
+    /// A socket whose other end has reset it, behind these bytes.
+    struct Reset(VecDeque<u8>);
+
+    impl Carrier for Reset {
+        fn receive(&mut self, buffer: &mut [u8]) -> io::Result<Transfer> {
+            match self.0.read(buffer)? {
+                0 => Err(io::ErrorKind::ConnectionReset.into()),
+                count => Ok(Transfer::Bytes(count)),
+            }
+        }
+
+        fn send(&mut self, _: &[IoSlice<'_>]) -> io::Result<Transfer> {
+            Err(io::ErrorKind::BrokenPipe.into())
+        }
+    }
+
+    #[test]
+    fn what_has_arrived_before_a_reset_is_received() {
+        for is_sending in [false, true] {
+            let (mut client, mut server) = pair("node");
+            transport(&mut client, &mut server, 70_000, 1_000);
+            let mut line = VecDeque::new();
+            server.send(&[IoSlice::new(&[7; 20_000])], &mut line).expect("sound");
+            let mut reset = Reset(line);
+            if is_sending {
+                client.send(&[IoSlice::new(b"more")], &mut reset).expect_err("it is broken");
+            }
+            let mut received = 0;
+            while let Ok(Transfer::Bytes(count)) = client.receive(15_000, |_| {}, &mut reset) {
+                received += count;
+            }
+            assert_eq!(received, 20_000, "{is_sending}");
         }
     }
 
