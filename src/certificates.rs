@@ -18,7 +18,9 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::{CertificateError, ClientConfig, ClientConnection, ServerConfig, ServerConnection};
+use rustls::{
+    CertificateError, ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection,
+};
 use sockets::encryption::{authorities, certificates, provider};
 
 use crate::net::protection::Protection;
@@ -39,7 +41,7 @@ pub struct Files<'a> {
 pub struct Certificates {
     /// What this node shows.
     chain: Vec<CertificateDer<'static>>,
-    /// When other nodes cease to trust that, in seconds since the epoch.
+    /// When other nodes or clients cease to trust that, in seconds since the epoch.
     pub expires_unix_s: Option<u64>,
     /// For clients and operators that connect.
     pub for_clients: Arc<ServerConfig>,
@@ -84,7 +86,9 @@ impl Certificates {
         let verifier =
             WebPkiClientVerifier::builder_with_provider(roots.clone(), provider()).build();
         let verifier = verifier.map_err(|error| named(files.authority, error.to_string()))?;
-        let expires_unix_s = expiry(&*verifier, &chain);
+        let expires_unix_s =
+            [expiry(&*verifier, &chain), authority_expiry(files.authority, &chain)];
+        let expires_unix_s = expires_unix_s.into_iter().flatten().min();
         let for_nodes = server().with_safe_default_protocol_versions().map_err(text)?;
         let for_nodes = for_nodes.with_client_cert_verifier(verifier);
         let for_nodes =
@@ -163,6 +167,21 @@ impl Certificates {
     }
 }
 
+/// The latest end of those authorities in a file that `chain` leads to. Nodes do not look at that,
+/// and most clients do.
+fn authority_expiry(file: &Path, chain: &[CertificateDer<'_>]) -> Option<u64> {
+    let (own, others) = chain.split_first()?;
+    let end_of = |authority: CertificateDer<'static>| {
+        let mut roots = RootCertStore::empty();
+        roots.add(authority.clone()).ok()?;
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider());
+        let verifier = verifier.build().ok()?;
+        verifier.verify_client_cert(own, others, UnixTime::now()).ok()?;
+        expiry(&*verifier, &[authority])
+    };
+    certificates(file).ok()?.into_iter().filter_map(end_of).max()
+}
+
 /// The earliest end of a certificate in `chain`. A verifier names the end of the first that it
 /// finds to be over, so that none has to be taken apart here.
 fn expiry(verifier: &dyn ClientCertVerifier, chain: &[CertificateDer<'_>]) -> Option<u64> {
@@ -193,7 +212,12 @@ pub mod tests {
 
     /// Writes the certificate and the key of a node with this address, and those of an authority.
     pub fn write(directory: &Path, address: IpAddr) -> [PathBuf; 3] {
+        write_with_authority_until(directory, address, 2200)
+    }
+
+    fn write_with_authority_until(directory: &Path, address: IpAddr, year: i32) -> [PathBuf; 3] {
         let mut authority = CertificateParams::new(Vec::new()).expect("parameters");
+        authority.not_after = rcgen::date_time_ymd(year, 1, 1);
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let authority_key = KeyPair::generate().expect("a key");
         let root = authority.self_signed(&authority_key).expect("a certificate");
@@ -239,5 +263,18 @@ pub mod tests {
                 "{error}"
             );
         }
+    }
+
+    #[test]
+    fn trust_ends_with_the_authority_that_has_given_the_certificate() {
+        let here = IpAddr::V4(Ipv4Addr::LOCALHOST);
+        let directories = [(); 3].map(|()| tempfile::tempdir().expect("a directory"));
+        let written = [(0, 2080), (1, 2090), (2, 2095)]
+            .map(|(place, year)| write_with_authority_until(directories[place].path(), here, year));
+        let all = written.each_ref().map(|files| std::fs::read(&files[2]).expect("read"));
+        let [certificate, key, authority] = &written[1];
+        std::fs::write(authority, all.concat()).expect("written");
+        let read = Certificates::read(Files { certificate, key, authority }, here, false);
+        assert_eq!(read.expect("trusted").expires_unix_s, Some(3_786_912_000));
     }
 }
