@@ -3,9 +3,10 @@
 //! Nodes ask each other this way, and so does the command line. Every request has a connection of
 //! its own: there are few of them, and a kept connection would have to be watched.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use http_body_util::{BodyExt as _, Full, Limited};
@@ -26,6 +27,10 @@ use crate::passwords::Passwords;
 
 /// Largest answer that is taken, in bytes: 16,384 shards with five replicas each, twice over.
 const ANSWER_BYTES_MAX: usize = 32 << 20;
+
+/// How long it may take to connect. Behind it nothing has been asked, so that who has more time
+/// can ask elsewhere.
+const CONNECT_DEADLINE: Duration = Duration::from_secs(3);
 
 /// Why there is no answer.
 #[derive(Debug, thiserror::Error)]
@@ -94,6 +99,9 @@ pub struct Caller {
     is_lenient: bool,
     /// Whether he proves that he knows the password, and never says it.
     is_node: bool,
+    /// What each member has last named. To be refused first each time would double the trips, which
+    /// are too many for a distant node then.
+    challenges: Arc<Mutex<BTreeMap<SocketAddr, u64>>>,
 }
 
 /// A connection, encrypted or not.
@@ -109,7 +117,7 @@ impl Caller {
         trusted: Option<Arc<ClientConfig>>,
         name: Option<ServerName<'static>>,
     ) -> Self {
-        Caller { passwords, trusted, name, is_lenient: false, is_node: false }
+        Caller { passwords, trusted, name, ..Caller::default() }
     }
 
     /// Whether he encrypts.
@@ -126,6 +134,7 @@ impl Caller {
             name: None,
             is_lenient: certificates.is_some_and(|certificates| certificates.are_optional),
             is_node: true,
+            challenges: Arc::default(),
         }
     }
 
@@ -182,11 +191,18 @@ impl Caller {
     ) -> Result<Answer, FetchError> {
         let password = self.passwords.shown().filter(|_| !self.is_node);
         let shown = password.map(|password| ("authorization", format!("Bearer {password}")));
+        let proof = |challenge| {
+            let said =
+                Statement { challenge, to: address, method: &method, target: path, body: &body };
+            (PROOF_FIELD, said.prove(&self.passwords))
+        };
+        let challenges = || self.challenges.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = challenges().get(&address).copied();
+        let shown = shown.or_else(|| known.map(proof));
         let answer = self.send(address, &method, path, body.clone(), shown).await?;
         let Some(challenge) = answer.challenge.filter(|_| self.is_node) else { return Ok(answer) };
-        let said = Statement { challenge, to: address, method: &method, target: path, body: &body };
-        let shown = (PROOF_FIELD, said.prove(&self.passwords));
-        self.send(address, &method, path, body, Some(shown)).await
+        challenges().insert(address, challenge);
+        self.send(address, &method, path, body.clone(), Some(proof(challenge))).await
     }
 
     /// Makes one request, with a header field that is to let it in.
@@ -202,7 +218,8 @@ impl Caller {
             address,
             reason: error.to_string(),
         };
-        let stream = self.connect(address, address.ip()).await;
+        let stream = tokio::time::timeout(CONNECT_DEADLINE, self.connect(address, address.ip()));
+        let stream = stream.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         let stream = stream.map_err(|source| FetchError::Connect { address, source })?;
         let mut request = Request::builder()
             .method(method)
@@ -266,6 +283,60 @@ async fn drive<T>(
             outcome = &mut exchange => return outcome,
             // What went wrong on the connection shows in the exchange as well.
             _ = &mut connection, if connected => connected = false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+    use axum::response::IntoResponse as _;
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::control::http;
+
+    const DEADLINE: Duration = Duration::from_secs(60);
+
+    #[tokio::test]
+    async fn a_host_that_never_lets_a_connection_be_made_has_not_been_asked() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = listener.local_addr().expect("an address");
+        let [_, _, authority] = crate::certificates::tests::write(directory.path(), address.ip());
+        let trusted = sockets::encryption::trusting(&authority).expect("an authority");
+        let caller = Caller::new(Passwords::default(), Some(trusted), None);
+        let outcome = caller.get(address, "/", 2 * CONNECT_DEADLINE).await;
+        assert!(matches!(outcome, Err(FetchError::Connect { .. })), "{outcome:?}");
+    }
+
+    #[tokio::test]
+    async fn a_node_is_refused_once_in_each_life_of_who_it_asks() {
+        static LIFE: AtomicU64 = AtomicU64::new(0);
+        static REQUESTS: AtomicUsize = AtomicUsize::new(0);
+        let passwords = || Passwords::parse("secret", false).expect("a password");
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let to = listener.local_addr().expect("an address");
+        let answer = async move |head: hyper::HeaderMap| {
+            REQUESTS.fetch_add(1, Ordering::Relaxed);
+            let challenge = LIFE.load(Ordering::Relaxed);
+            let said = Statement { challenge, to, method: &Method::GET, target: "/", body: b"" };
+            match head.get(PROOF_FIELD).is_some_and(|p| said.is_proven(&passwords(), p.as_bytes()))
+            {
+                // A success would need a proof of its own.
+                true => StatusCode::NOT_FOUND.into_response(),
+                false => (StatusCode::UNAUTHORIZED, [(CHALLENGE_FIELD, challenge)]).into_response(),
+            }
+        };
+        let routes = axum::Router::new().route("/", axum::routing::get(answer));
+        tokio::spawn(http::serve(listener, routes, None));
+        let caller = Caller { is_node: true, ..Caller::new(passwords(), None, None) };
+        for (life, requests) in [(1, 2), (1, 1), (2, 2), (2, 1)] {
+            LIFE.store(life, Ordering::Relaxed);
+            let answer = caller.clone().get(to, "/", DEADLINE).await.expect("an answer");
+            let seen = (answer.status, REQUESTS.swap(0, Ordering::Relaxed));
+            assert_eq!(seen, (StatusCode::NOT_FOUND, requests));
         }
     }
 }

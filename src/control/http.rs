@@ -50,7 +50,8 @@ pub const CONNECTIONS_MAX: usize = 128;
 const HEAD_DEADLINE: Duration = Duration::from_secs(10);
 /// How long a request may take from its head to its answer.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
-/// How long a connection may live: the bound for clients that do not read their answers.
+/// How long a connection takes requests. With [`REQUEST_DEADLINE`] for the last one, it is the
+/// bound for clients that do not read their answers.
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(120);
 /// Largest head of a request, in bytes, and the read buffer of a connection.
 const HEAD_BYTES_MAX: usize = 16 << 10;
@@ -159,7 +160,7 @@ pub async fn serve(listener: TcpListener, routes: Router, certificates: Option<C
         let task = tokio::spawn(async move {
             let shaken = tokio::time::timeout(HEAD_DEADLINE, shake_hands(stream, certificates));
             if let Ok(Some(stream)) = shaken.await {
-                converse(stream, routes).await;
+                converse(stream, routes, CONNECTION_LIFETIME).await;
             }
         });
         open.push((task, asked));
@@ -189,14 +190,21 @@ async fn shake_hands(
     }
 }
 
-async fn converse(stream: Box<dyn Wire>, routes: Router) {
+pub(super) async fn converse(stream: Box<dyn Wire>, routes: Router, lifetime: Duration) {
     let connection = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_DEADLINE)
         .max_headers(HEADERS_MAX)
         .max_buf_size(HEAD_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), TowerToHyperService::new(routes));
-    match tokio::time::timeout(CONNECTION_LIFETIME, connection).await {
+    let mut connection = std::pin::pin!(connection);
+    let mut ended = tokio::time::timeout(lifetime, &mut connection).await;
+    if ended.is_err() {
+        // A probe that is cut off would count against the node.
+        connection.as_mut().graceful_shutdown();
+        ended = tokio::time::timeout(REQUEST_DEADLINE, connection).await;
+    }
+    match ended {
         Ok(Ok(())) | Err(_) => {}
         Ok(Err(error)) => tracing::debug!(%error, "an HTTP connection ended early"),
     }

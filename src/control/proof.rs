@@ -4,7 +4,8 @@
 //! probe of readiness. So a node asks without anything first. The refusal names a *challenge*, a
 //! random number of the present life of who is asked, and the request comes again with a code over
 //! that, the address that was called, and all that it says. A stranger who has such a code can use
-//! it at no other node, and in no later life of this one.
+//! it at no other node, and in no later life of this one. Later requests come with a code at once,
+//! over the challenge that was named last.
 //!
 //! Nor is he believed (ADR 88). A node names a *nonce* with each request, and takes an answer for a
 //! success only with a code over that, the address that it has called, and all that is answered.

@@ -746,3 +746,16 @@ fn an_order_that_a_core_has_not_confirmed_may_still_be_carried_out() {
     assert_eq!(locked(&cluster.script).commands.len(), 1);
     assert!(status == 504 && !body.contains("nothing was done"), "{status} {body}");
 }
+
+#[tokio::test]
+async fn a_request_that_outlasts_the_life_of_its_connection_is_answered() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    const LIFETIME: Duration = Duration::from_millis(20);
+    let slow = axum::routing::get(|| tokio::time::sleep(3 * LIFETIME));
+    let (mut client, server) = tokio::io::duplex(1 << 10);
+    client.write_all(b"GET / HTTP/1.1\r\nhost: node\r\n\r\n").await.expect("sent");
+    http::converse(Box::new(server), axum::Router::new().route("/", slow), LIFETIME).await;
+    let mut answer = String::new();
+    client.read_to_string(&mut answer).await.expect("an end");
+    assert!(answer.starts_with("HTTP/1.1 200") && answer.contains("connection: close"), "{answer}");
+}
