@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::CommandError;
 use super::shards::Node;
 use super::table::{Side, Table};
-use crate::control::view::{ReplicaState, ReplicasView, RoleView};
+use crate::control::view::{HealthView, ReplicaState, ReplicasView, RoleView};
 
 /// How often the nodes are asked at most.
 const LOOKS_MAX: usize = 25;
@@ -26,6 +26,9 @@ struct Comparison {
     nodes: Vec<u16>,
     /// Whether there was one that does not.
     is_one_left_out: bool,
+    /// Whether one is known to be damaged, by the last look. Its digest need not show that: it is
+    /// of what was written, and not of what is there.
+    is_one_damaged: bool,
     /// Digests by position and node.
     seen: BTreeMap<u64, BTreeMap<u16, String>>,
 }
@@ -78,7 +81,7 @@ pub fn run(node: &Node) -> Result<(), CommandError> {
         let view: ReplicasView = node.get("/v1/replicas")?;
         take(&mut shards, &view);
         unanswered = view.unanswered;
-        if shards.values().all(|shard| shard.verdict() != Verdict::Unseen) {
+        if !shards.is_empty() && shards.values().all(|shard| shard.verdict() != Verdict::Unseen) {
             break;
         }
     }
@@ -99,9 +102,11 @@ fn take(shards: &mut BTreeMap<u16, Comparison>, view: &ReplicasView) {
     for comparison in shards.values_mut() {
         comparison.nodes.clear();
         comparison.is_one_left_out = false;
+        comparison.is_one_damaged = false;
     }
     for replica in &view.replicas {
         let comparison = shards.entry(replica.shard).or_default();
+        comparison.is_one_damaged |= replica.health == HealthView::Quarantined;
         // These hold nothing, or what they hold no longer follows the log.
         if matches!(replica.role, RoleView::Outside | RoleView::Stopped) {
             comparison.is_one_left_out = true;
@@ -121,10 +126,15 @@ fn judge(shards: &BTreeMap<u16, Comparison>, have_all_answered: bool) -> (String
         ("VERDICT", Side::Left),
     ]);
     let (mut different, mut unseen, mut alone) = (Vec::new(), Vec::new(), Vec::new());
+    let mut damaged = Vec::new();
     for (shard, comparison) in shards {
         let nodes: Vec<String> = comparison.nodes.iter().map(u16::to_string).collect();
         let is_one_missing = comparison.is_one_left_out || !have_all_answered;
         let (applied, digest, verdict) = match comparison.verdict() {
+            Verdict::Same(..) | Verdict::Unseen if comparison.is_one_damaged => {
+                damaged.push(shard.to_string());
+                (String::new(), String::new(), "DAMAGED")
+            }
             Verdict::Same(applied, digest) if nodes.len() < 2 && is_one_missing => {
                 alone.push(shard.to_string());
                 (applied.to_string(), digest, "no other replica to compare")
@@ -143,16 +153,18 @@ fn judge(shards: &BTreeMap<u16, Comparison>, have_all_answered: bool) -> (String
         table.row(vec![shard.to_string(), applied, digest, nodes.join(","), verdict]);
     }
     let mut problems = Vec::new();
-    if !different.is_empty() {
-        problems.push(format!("replicas differ on the shards {}", different.join(", ")));
+    for (what, shards) in [
+        ("replicas differ on", different),
+        ("a replica is quarantined on", damaged),
+        ("not compared, for want of a calm moment:", unseen),
+        ("not compared, for want of a second replica:", alone),
+    ] {
+        if !shards.is_empty() {
+            problems.push(format!("{what} the shards {}", shards.join(", ")));
+        }
     }
-    if !unseen.is_empty() {
-        let shards = unseen.join(", ");
-        problems.push(format!("not compared, for want of a calm moment: the shards {shards}"));
-    }
-    if !alone.is_empty() {
-        let shards = alone.join(", ");
-        problems.push(format!("not compared, for want of a second replica: the shards {shards}"));
+    if shards.is_empty() {
+        problems.push("not compared: no replica has answered".to_owned());
     }
     (table.render(), problems)
 }
@@ -160,7 +172,6 @@ fn judge(shards: &BTreeMap<u16, Comparison>, have_all_answered: bool) -> (String
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::control::view::HealthView;
 
     fn replica(node: u16, applied: u64, digest: &str, role: RoleView) -> ReplicaState {
         ReplicaState {
@@ -233,5 +244,20 @@ mod tests {
             vec![replica(1, 5, "x", RoleView::Leader), replica(2, 5, "x", RoleView::Stopped)];
         take(&mut shards, &ReplicasView { replicas, unanswered: vec![] });
         assert_eq!(judge(&shards, true).1, problems);
+    }
+
+    #[test]
+    fn a_quarantined_replica_is_a_failure_whatever_its_digest() {
+        let mut shards = BTreeMap::new();
+        let mut replicas =
+            vec![replica(1, 5, "x", RoleView::Leader), replica(2, 5, "x", RoleView::Follower)];
+        replicas[1].health = HealthView::Quarantined;
+        take(&mut shards, &ReplicasView { replicas, unanswered: vec![] });
+        assert_eq!(judge(&shards, true).1, ["a replica is quarantined on the shards 0"]);
+    }
+
+    #[test]
+    fn no_answer_at_all_is_no_agreement() {
+        assert_eq!(judge(&BTreeMap::new(), false).1.len(), 1);
     }
 }
