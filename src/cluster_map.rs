@@ -156,6 +156,7 @@ pub struct ClusterMap {
     unlinked_looks: Vec<u8>,
     shards: Vec<ShardEntry>,
     revision: u64,
+    edition: u64,
     descriptions: [OnceCell<Vec<u8>>; Description::COUNT],
 }
 
@@ -179,13 +180,19 @@ impl ClusterMap {
             })
             .collect();
         let descriptions = Default::default();
-        ClusterMap { layout, cores, unlinked_looks, shards, revision: 1, descriptions }
+        ClusterMap { layout, cores, unlinked_looks, shards, revision: 1, edition: 1, descriptions }
     }
 
     /// It grows whenever a shard gets a new term or learns who leads it, and is the same wherever
     /// the same leaders are known.
     pub fn revision(&self) -> u64 {
         self.revision
+    }
+
+    /// Grows with every change of a leader or an address, and means nothing to other cores. Two
+    /// maps that differ may have one revision.
+    pub fn edition(&self) -> u64 {
+        self.edition
     }
 
     /// The map in some form, which `write` appends unless it is kept.
@@ -239,6 +246,7 @@ impl ClusterMap {
             return;
         }
         self.cores[position] = cores;
+        self.edition += 1;
         self.forget_descriptions();
         for shard in 0..self.shards.len() {
             self.shards[shard].ownership =
@@ -263,6 +271,7 @@ impl ClusterMap {
         let entry = &mut self.shards[usize::from(shard.0)];
         let share = |of: LeaderView| of.term.0.wrapping_mul(2) + u64::from(of.leader.is_some());
         self.revision = self.revision.wrapping_sub(share(entry.view)).wrapping_add(share(view));
+        self.edition += 1;
         entry.view = view;
         entry.ownership = ownership;
         entry.listed = view.leader.unwrap_or(entry.listed);

@@ -10,6 +10,7 @@
 //! - Without it, on a core port, a field other than 0 is checked in the same way: whoever fills it
 //!   in means it. With 0 the key is hashed, and the engine forwards what this core does not lead.
 //! - Without it, on the any-core port, the field is ignored and the key hashed.
+//! - Where the map names only any-core ports, these serve what any core of their node leads.
 //! - A read that any replica may answer is served by every core that has one.
 //!
 //! A shard without a known leader is nobody's: such requests go to the engine, where they wait for
@@ -49,6 +50,7 @@ use shards::request::ReadFrom;
 
 use crate::cluster_map::{ClusterMap, Ownership};
 use crate::commands::authentication::admits_plain;
+use crate::config::Advertise;
 use crate::session::replies::{Aggregate, ReplyContext};
 use crate::session::{Company, Connection, PortKind, SessionContext};
 pub use arrivals::Arrivals;
@@ -164,8 +166,8 @@ pub struct BinarySettings {
     has_said_hello: bool,
     /// Whether its client has to authenticate itself before anything else.
     pub needs_password: bool,
-    /// The revision of the cluster map that was sent last; 0 for none.
-    sent_revision: u64,
+    /// The edition of the cluster map that was sent last; 0 for none.
+    sent_edition: u64,
     /// When requests arrived, once the client has asked how long they take. It stays if a later
     /// HELO does not ask again, for the responses that are still to come.
     arrivals: Option<Box<Arrivals>>,
@@ -268,7 +270,7 @@ pub fn dispatch(
             replies.answer(buffers, |out| echo.body(out, &granted));
         }
         Command::ClusterConfig => {
-            settings.sent_revision = context.cluster.revision();
+            settings.sent_edition = context.cluster.edition();
             let config = cluster_config::cluster_config(context.cluster);
             replies.answer(buffers, |out| echo.body(out, config));
         }
@@ -483,6 +485,14 @@ fn route(
         Ownership::Elsewhere(_) if read_from != ReadFrom::Leader && cluster.holds(shard) => {
             Route::Engine(shard)
         }
+        // The map would name the very port that the client has come to.
+        Ownership::Elsewhere(member)
+            if port == PortKind::AnyCore
+                && cluster.layout().advertise == Advertise::Node
+                && member.node == cluster.layout().node =>
+        {
+            Route::Engine(shard)
+        }
         Ownership::Elsewhere(_) => Route::Elsewhere,
     }
 }
@@ -516,14 +526,14 @@ fn keyed(
             context.counters.refused += 1;
             context.counters.redirections += 1;
             let status = memcached::Status::NOT_MY_VBUCKET;
-            let revision = context.cluster.revision();
-            let is_known = settings.sent_revision == revision;
+            let edition = context.cluster.edition();
+            let is_known = settings.sent_edition == edition;
             let config = if settings.features.deduplicate_cluster_map && is_known {
                 &[]
             } else {
                 cluster_config::cluster_config(context.cluster)
             };
-            settings.sent_revision = revision;
+            settings.sent_edition = edition;
             connection.replies.answer(context.buffers, |out| {
                 echo.error(out, status, config);
             });

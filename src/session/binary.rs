@@ -9,7 +9,9 @@
 
 use std::num::NonZeroU16;
 
-use proto::memcached::{Echo, FrameError, Limits, ParsedRequest, Refusal, parse_request};
+use proto::memcached::{
+    Echo, FrameError, KEY_BYTES_MAX, Limits, ParsedRequest, Refusal, parse_request,
+};
 
 use super::{BATCH_BYTES_MAX, Connection, Received};
 use crate::commands::authentication::{UNKNOWN_ARGUMENT_BYTES_MAX, UNKNOWN_OWED_BYTES_MAX};
@@ -62,12 +64,12 @@ impl BinaryState {
                 consumed += length;
                 continue;
             }
-            let value_bytes_max = match self.settings.needs_password {
-                true => UNKNOWN_ARGUMENT_BYTES_MAX,
-                false => context.facts.value_bytes_max,
+            let (key_bytes_max, value_bytes_max) = match self.settings.needs_password {
+                true => (KEY_BYTES_MAX, UNKNOWN_ARGUMENT_BYTES_MAX),
+                false => (self.settings.features.key_bytes_max(), context.facts.value_bytes_max),
             };
             let limits = Limits {
-                key_bytes_max: self.settings.features.key_bytes_max(),
+                key_bytes_max,
                 value_bytes_max: u32::try_from(value_bytes_max).unwrap_or(u32::MAX),
             };
             match parse_request(rest, &limits) {

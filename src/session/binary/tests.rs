@@ -668,6 +668,8 @@ fn the_cluster_map_is_sent_once_per_revision_to_those_who_ask_for_that() {
     assert_eq!(config.status, Wire::OK);
     assert!(serde_json::from_slice::<serde_json::Value>(&config.value).is_ok());
     assert_eq!(harness.counters.redirections, 5);
+    harness.cluster.set_cores(NodeId(2), 5);
+    assert!(!harness.ask(astray).value.is_empty(), "addresses change under the same revision");
 }
 
 #[test]
@@ -787,4 +789,30 @@ fn a_quiet_read_of_a_key_that_cannot_be_is_no_miss_to_who_owes_the_password() {
     let mut harness = Harness::new(PortKind::AnyCore);
     harness.facts.passwords = Passwords::parse("secret", false).expect("a password");
     assert_eq!(harness.ask(quiet(get(&[b'k'; 251]), 1)).status, Wire::INVALID_ARGUMENTS);
+}
+
+#[test]
+fn a_long_key_of_a_stranger_is_not_waited_for() {
+    let mut harness = Harness::new(PortKind::AnyCore);
+    harness.facts.passwords = Passwords::parse("secret", false).expect("a password");
+    harness.ask(Request::new(Command::Hello { agent: b"test", features: &[0xc0, 0x02] }, 1));
+    harness.send(&encoded(&[Request::new(get(&[b'k'; 4_000]), 2)])[..100]);
+    assert_eq!(harness.responses().len(), 1);
+}
+
+#[test]
+fn where_a_node_has_one_port_a_strict_client_is_not_sent_to_another_core_of_it() {
+    // Shard 3 is led by this core's sibling, shard 1 by another node.
+    for (shard, status) in [(3, Wire::OK), (1, Wire::NOT_MY_VBUCKET)] {
+        let mut harness = Harness::new(PortKind::AnyCore);
+        let leaders: Vec<_> = harness.cluster.shards().map(|s| harness.cluster.leader(s)).collect();
+        let advertise = crate::config::Advertise::Node;
+        harness.cluster =
+            ClusterMap::new(crate::cluster_map::ClusterLayout { advertise, ..layout(32) });
+        harness.cluster.set_leaders(&leaders);
+        harness.ask(Request::new(Command::Hello { agent: b"test", features: &[0xc0, 0x01] }, 1));
+        let key = key_of(&harness.cluster, ShardId(shard));
+        let set = Request { vbucket: shard, ..Request::new(store(StoreMode::Set, &key, b"v"), 2) };
+        assert_eq!(harness.ask(set).status, status);
+    }
 }
