@@ -220,7 +220,7 @@ struct Queue {
 enum Block {
     Bytes(Vec<u8>),
     /// A collection whose segments become bytes when it is their turn, and how many have.
-    Collection(Segmented, usize),
+    Collection(Box<Segmented>, usize),
 }
 
 impl Queue {
@@ -245,7 +245,7 @@ impl Queue {
 
     /// Adds the segments of a collection, if there is one.
     fn push_collection(&mut self, collection: Option<Segmented>) {
-        self.blocks.extend(collection.map(|collection| Block::Collection(collection, 0)));
+        self.blocks.extend(collection.map(|collection| Block::Collection(Box::new(collection), 0)));
     }
 
     /// Adds what `out` has beyond `end`, and takes it off there.
