@@ -123,21 +123,31 @@ def cpu_per_set(rows):
             for suffix in ("", "-fsync")]
 
 
+def overload_failures(rows):
+    """Requests that were neither answered nor refused. They have no latency, and at the peak they
+    would raise the share."""
+    return sum(each["overload"]["counts"][kind] for each in rows[0]["rounds"]
+               for kind in ("unknown", "lost", "protocol")) + sum(
+        each.get("peak_failures", 0) for each in rows[0]["rounds"])
+
+
 def goodput(rows):
-    return [Figure([100 * each["goodput_share"] for each in rows[0]["rounds"]])]
+    shares = [100 * each["goodput_share"] for each in rows[0]["rounds"]]
+    return [Figure(shares, overload_failures(rows))]
 
 
 def refused(rows):
     counts = [each["overload"]["counts"] for each in rows[0]["rounds"]]
     return [Figure(
         [100 * each["refused"] / max(1, sum(each.values()) - each["answered"]) for each in counts],
-        sum(each[kind] for each in counts for kind in ("unknown", "lost", "protocol")))]
+        overload_failures(rows))]
 
 
 def overload_seconds(rows):
-    rounds = rows[0]["rounds"]
-    return [Figure([each["overload"]["latency_us"]["p99"] / 1e6 for each in rounds]),
-            Figure([math.inf if each["back_s"] is None else each["back_s"] for each in rounds])]
+    rounds, failed = rows[0]["rounds"], overload_failures(rows)
+    back = [math.inf if each["back_s"] is None else each["back_s"] for each in rounds]
+    return [Figure([each["overload"]["latency_us"]["p99"] / 1e6 for each in rounds], failed),
+            Figure(back, failed)]
 
 
 def overload_goals(what, measurement):
@@ -192,7 +202,8 @@ GOALS = [
          "lower peak without pipelining", "latency",
          over("redis", "coracle", ["p99_us", "p999_us"], ["open"], [None]), "≤", [1.5, 1.5]),
     *overload_goals("answered when twice the peak is offered, % of the peak", "overload"),
-    *overload_goals("the same with `--shed-after 250ms`", "overload-shed"),
+    *overload_goals("the same with `--shed-after 250ms`, for 15 seconds and not 10",
+                    "overload-shed"),
     Goal("memory for each of 10,000 idle connections, bytes", "connections", bytes_per_connection,
          "≤", [4096], 0),
     Goal("… p99 of 50 active ones, over that without them", "connections", p99_beside_idle,

@@ -3,6 +3,7 @@
 No server runs: the load and what servers tell are stood in for.
 """
 
+import collections
 import contextlib
 import pathlib
 import sys
@@ -24,7 +25,7 @@ class Turns(unittest.TestCase):
         starts = {name: lambda one=one: contextlib.nullcontext(one)
                   for name, one in servers.items()}
         with mock.patch.multiple(load, generate=mock.DEFAULT, fill=mock.DEFAULT, tell=mock.DEFAULT,
-                                 measure_filled=mock.DEFAULT) as stand_ins:
+                                 measure_filled=mock.DEFAULT, check_disk=mock.DEFAULT) as stand_ins:
             load.alternate("SET-fsync", list(servers), starts, OPTIONS)
         runs = [call.args for call in stand_ins["generate"].call_args_list]
         peer, ours = ([run[-1] for run in runs if run[0] is one and "--pipeline" in run]
@@ -44,3 +45,17 @@ class Turns(unittest.TestCase):
                   mock.patch("builtins.open", mock.mock_open(read_data="{}"))):
                 result = load.measure_filled(servers, OPTIONS)
             self.assertEqual(result["has_rewritten"], has_rewritten)
+
+    def test_logs_that_are_on_no_disk_are_not_measured(self):
+        result = {"writes_p99_us": 1, "disk_bytes": 0}
+        load.check_disk("SET", "ours", result)
+        load.check_disk("SET-fsync", "ours", {**result, "disk_bytes": 90})
+        with self.assertRaisesRegex(RuntimeError, "TMPDIR"):
+            load.check_disk("SET-fsync", "ours", result)
+
+    def test_a_turn_that_has_lost_its_connections_or_had_no_answer_has_errors(self):
+        for throughput, lost, errors in [(9, 0, 0), (9, 50, 50), (0, 0, 1)]:
+            report = collections.defaultdict(
+                lambda: collections.defaultdict(int), seconds=[], throughput=throughput,
+                errors=collections.defaultdict(int, connections_lost=lost))
+            self.assertEqual(load.figures(report, [1], 0)["errors"], errors)

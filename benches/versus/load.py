@@ -123,7 +123,9 @@ def figures(report, cpu, disk_bytes):
         "p999_us": latencies["p999_ns"] / 1000,
         "reads_p99_us": report["reads"]["p99_ns"] / 1000,
         "writes_p99_us": report["writes"]["p99_ns"] / 1000,
-        "errors": sum(errors[kind] for kind in ("not_done", "unknown", "protocol")),
+        # What was sent in the warm-up and lost behind it shows only by its connection.
+        "errors": sum(errors[kind] for kind in ("not_done", "unknown", "protocol"))
+        or errors["connections_lost"] or int(not report["throughput"]),
         "server_cpu_us": sum(cpu) * 1e6 / operations,
         "busiest_server_cpu_us": max(cpu) * 1e6 / operations,
         "disk_bytes": disk_bytes / operations,
@@ -158,9 +160,18 @@ def alternate(label, names, starts, options, *flags):
                     seed = str(round_number * options.turns + turn)
                     result = measure_filled(servers[name], options, *flags, "--seed", seed,
                                             warm_up_seconds=TURN_WARM_UP_SECONDS)
+                    check_disk(label, name, result)
                     results[name].append(result)
                     tell(f"{label} round {round_number} turn {turn} {name}", result)
     return results
+
+
+def check_disk(label, name, result):
+    """Logs in memory would make `fsync` cost nothing."""
+    has_written = result["writes_p99_us"] > 0
+    if "fsync" in label and has_written and not result["disk_bytes"]:
+        raise RuntimeError(f"{name} has written nothing to a disk: let TMPDIR name a directory "
+                           "that is on one")
 
 
 def tell(label, result):
