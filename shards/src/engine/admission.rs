@@ -541,9 +541,11 @@ impl Core {
             }
         }
         // Its own window would go to all who come later and stand in an earlier line.
-        if load.kind == Kind::Laborious && line > Line::Laborious {
-            load.kind = Kind::Heavy;
-        }
+        load.kind = match (load.kind, line) {
+            (Kind::Light, Line::Laborious) => Kind::Laborious,
+            (Kind::Light | Kind::Laborious, Line::Heavy | Line::Last) => Kind::Heavy,
+            (kind, _) => kind,
+        };
         let command = match request.is_long() {
             true => Kept::Long(batch.take_long(request)),
             false => Kept::Short(batch.command_bytes(request).into()),
