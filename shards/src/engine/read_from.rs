@@ -75,8 +75,9 @@ impl Core {
                 Some(self.replica_mut(shard)?.submit_as_follower(parcel))
             }
             ReadFrom::Stale => {
+                let now = self.clock;
                 let read = |replica: &mut super::Replica, courier: &mut Courier<'_>| {
-                    replica.read_as_it_is(parcel, courier)
+                    replica.read_as_it_is(parcel, now, courier)
                 };
                 let is_answered = self.with_replica(shard, outputs, read)?;
                 self.catch_up(shard);

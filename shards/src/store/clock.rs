@@ -16,7 +16,7 @@
 
 use crate::contract::Now;
 use crate::defect::{self, Defect};
-use crate::ids::Millis;
+use crate::ids::{Millis, Nanos};
 
 /// Shard time that passes more slowly than the monotonic clock loses one part in so many. 101
 /// and not 100, because a deadline is reached when 100 of 101 parts have passed.
@@ -88,6 +88,14 @@ impl ShardClock {
         self.shard_ns += elapsed_ns - ahead_ns.min(elapsed_ns / SLEW_PARTS);
         self.anchor_ns = self.anchor_ns.max(now.monotonic.0);
         Millis(u64::try_from(self.shard_ns / NANOS_PER_MILLI).unwrap_or(u64::MAX))
+    }
+
+    /// About the running shard time, for what need not be exact. It leaves the clock as it is.
+    #[inline]
+    pub fn estimate(&self, monotonic: Nanos) -> Millis {
+        let shard_ns = u64::try_from(self.shard_ns).unwrap_or(u64::MAX);
+        let elapsed_ns = monotonic.0.saturating_sub(self.anchor_ns);
+        Millis(shard_ns.saturating_add(elapsed_ns) / NANOS_PER_MILLI as u64)
     }
 
     /// Takes a stamp that was applied here while another replica leads, and had arrived by `since`:

@@ -526,6 +526,12 @@ impl Store {
         })
     }
 
+    /// Lets uses be as old as they are at `now`, for reads that do not tell the time.
+    #[inline]
+    pub fn age_uses(&mut self, now: Millis) {
+        self.touches.turn_to(now, self.stamp);
+    }
+
     /// Notes a read of an entry, unless the policy has no use for it.
     #[inline]
     fn leave_touch(&mut self, hash: KeyHash, address: Address, now: Millis) {

@@ -443,3 +443,39 @@ fn a_request_waits_for_credit_for_half_of_its_time_at_most() {
     };
     assert_eq!((serve(half - 1), serve(half)), (None, Some(Ok(()))));
 }
+
+#[test]
+fn a_light_write_behind_a_slower_one_does_not_wait_for_all_that_come_later() {
+    for slower in [set(HEAVY), FAR] {
+        let mut lone = watched_and_full();
+        lone.set(2, 0, LIGHT);
+        lone.ask(2, 0, b"key", slower);
+        lone.set(2, 0, LIGHT);
+        let mut answered = 0;
+        for _ in 0..6 {
+            let delayed = lone.delayed();
+            while lone.delayed() < delayed + 300 {
+                lone.set(1, 0, LIGHT);
+            }
+            lone.sync(Ok(()));
+            let is_done = |answer: &&(u32, Status)| answer.0 == 2 && answer.1 != Status::Overloaded;
+            answered += lone.answers().iter().filter(is_done).count();
+        }
+        assert_eq!(answered, 3);
+    }
+}
+
+#[test]
+fn a_stale_read_counts_as_a_use_however_long_nothing_was_written() {
+    let mut lone = Lone::leading();
+    lone.set(0, 0, LIGHT);
+    lone.catch_up();
+    lone.tick(60_000_000_000 / lone.engine.config.tick.0);
+    let mut batch = RequestBatch::default();
+    let get = Command { key: b"key", operation: Operation::Get { peek: false } };
+    batch.push_read(ShardId(0), Token::default(), false, ReadFrom::Stale, &get);
+    lone.step(Input::Requests(&mut batch));
+    lone.ask(0, 0, b"other", set(LIGHT));
+    lone.catch_up();
+    assert_eq!(lone.engine.status(ShardId(0)).map(|shard| shard.touches_sent), Some(1));
+}

@@ -14,7 +14,7 @@ use crate::engine::follower_reads::{ReadPoint, Runnable};
 use crate::engine::frames::{Answer, Question};
 use crate::engine::reads::ReadBatch;
 use crate::engine::{Courier, Parcel};
-use crate::ids::{Address, Index, NodeId, ReplicaId, ShardId, Term};
+use crate::ids::{Address, Index, Nanos, NodeId, ReplicaId, ShardId, Term};
 use crate::reply::Status;
 use crate::store::ReadOutcome;
 
@@ -59,7 +59,12 @@ impl Replica {
     }
 
     /// Answers a read at once from what is applied here. Says whether there is anything.
-    pub fn read_as_it_is(&mut self, parcel: &Parcel<'_>, courier: &mut Courier<'_>) -> bool {
+    pub fn read_as_it_is(
+        &mut self,
+        parcel: &Parcel<'_>,
+        now: Nanos,
+        courier: &mut Courier<'_>,
+    ) -> bool {
         if !self.shows_its_store() {
             return false;
         }
@@ -70,6 +75,8 @@ impl Replica {
             return true;
         }
         self.backlog.note_reader();
+        // By the stamp alone, what was written last would stay fresh until the next write.
+        self.store.age_uses(self.clock.estimate(now));
         let stamp = self.store.stamp();
         if let ReadOutcome::Done(outcome) = self.store.read(&command, stamp) {
             self.operations += 1;
