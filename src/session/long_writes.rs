@@ -12,7 +12,7 @@
 //! - Only the publication makes anything visible. If its outcome is unknown, so is the request's;
 //!   whatever became of a part, without a publication nothing was done.
 //! - An attempt ends when everything it sent is answered, so no answer can be taken for one to the
-//!   next attempt.
+//!   next attempt. The withdrawal of its stage follows it, and has a number of its own.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -67,6 +67,8 @@ pub struct LongWrite {
     next_number: u32,
     /// The number of the publication, once it was sent.
     publication: Option<u32>,
+    /// That of the last withdrawal, whose outcome means nothing.
+    withdrawal: Option<u32>,
     /// Why this attempt came to nothing.
     failure: Option<Status>,
     is_answered: bool,
@@ -100,6 +102,7 @@ impl LongWrite {
             under_way: Vec::with_capacity(PARTS_UNDER_WAY_MAX + 1),
             next_number: 0,
             publication: None,
+            withdrawal: None,
             failure: None,
             is_answered: false,
         })
@@ -144,21 +147,44 @@ impl LongWrite {
                 sent_bytes = part.len();
                 Operation::Stage { stage, offset, total: value.len() as u32, value: part }
             };
-            let number = self.next_number;
-            self.next_number += 1;
-            self.under_way.push(number);
-            replies.send(
-                (self.sequence, number),
-                self.shard,
-                &Command { key, operation },
-                requests,
-            );
+            self.send_one(&Command { key, operation }, replies, requests);
         }
+    }
+
+    fn send_one(
+        &mut self,
+        command: &Command<'_>,
+        replies: &mut ReplyQueue,
+        batch: &mut RequestBatch,
+    ) {
+        self.under_way.push(self.next_number);
+        replies.send((self.sequence, self.next_number), self.shard, command, batch);
+        self.next_number += 1;
+    }
+
+    /// Removes the stage of an attempt that came to nothing, by a publication that cannot succeed.
+    /// It would take the room of keys, and one of the shard's few places, for half a minute.
+    fn withdraw(&mut self, input: &[u8], replies: &mut ReplyQueue, requests: &mut RequestBatch) {
+        let Some(key) = input.get(self.key.clone()).filter(|_| self.stage != Version(0)) else {
+            return;
+        };
+        let operation = Operation::Publish {
+            stage: self.stage,
+            flags: 0,
+            condition: SetCondition::IfVersion(Version(u64::MAX)),
+            expiry: Expiry::Never,
+            return_old: false,
+        };
+        self.withdrawal = Some(self.next_number);
+        self.send_one(&Command { key, operation }, replies, requests);
     }
 
     /// Takes the engine's answer to a part or to the publication. Returns whether it is the outcome
     /// of the whole.
     fn note(&mut self, reply: &Reply) -> bool {
+        if self.withdrawal == Some(reply.token.part) {
+            return false;
+        }
         if self.publication == Some(reply.token.part) {
             if reply.status.class() == Class::NotDone {
                 self.fail(reply.status);
@@ -266,8 +292,10 @@ impl Errand for LongWrite {
                 if now < *self.rests_until.get_or_insert(rests_until) {
                     return None;
                 }
+                self.withdraw(input, &mut connection.replies, context.requests);
                 self.start_over();
             } else {
+                self.withdraw(input, &mut connection.replies, context.requests);
                 self.is_answered = true;
                 let reply = Reply::bare(Token::default(), status);
                 connection.replies.finish(self.sequence, &reply, None, context.buffers);

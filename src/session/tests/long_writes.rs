@@ -3,7 +3,9 @@
 
 use proto::resp::encode;
 use shards::command::{PART_BYTES_MAX, PART_BYTES_MIN, WHOLE_BYTES_MAX};
+use shards::ids::{Eviction, Millis};
 use shards::reply::Status;
+use shards::store::{Store, StoreSettings};
 
 use super::Rig;
 use crate::session::PortKind;
@@ -255,4 +257,25 @@ fn a_long_write_without_a_reply_is_carried_out_in_silence() {
         request(&[b"STRLEN", b"k"]),
     ];
     assert_eq!(rig.exchange(&input.concat()), b":2000000\r\n+OK\r\n:1999999\r\n");
+}
+
+#[test]
+fn attempts_that_came_to_nothing_leave_no_stage_and_publish_nothing() {
+    let value = pattern(WHOLE_BYTES_MAX + 1, 1);
+    let mut rig = rig();
+    rig.engine.store = Some(Store::new(StoreSettings {
+        bytes_max: 64 << 20,
+        value_bytes_max: 16 << 20,
+        eviction: Eviction::Lru,
+        touch_interval: Millis(0),
+    }));
+    rig.command("SET k old");
+    for _ in 0..20 {
+        // Each attempt has its whole value staged, and each withdrawal gets through.
+        rig.engine.publication_outcomes = [Some(Status::Overloaded), None].repeat(4).into();
+        assert_eq!(rig.request(&[b"SET", b"k", &value]), "-TRYAGAIN overloaded\r\n");
+        assert_eq!(rig.command("GET k"), "$3\r\nold\r\n");
+        assert!(rig.engine.store.as_ref().is_some_and(|store| store.bytes() < 1_000));
+    }
+    assert_eq!(rig.session.outstanding(), 0);
 }
