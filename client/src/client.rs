@@ -14,7 +14,7 @@
 //! from one that has failed, for ten seconds.
 //!
 //! A fetch of the map blocks, so only a call that has met a failure or a redirect waits for one,
-//! or a call that would have to connect.
+//! a call that would have to connect, or the first behind a failed connection.
 //!
 //! Commands of one batch for the same slot run in their order unless one is tried again.
 //! For that they share a connection: a slot that the batch writes is read from its leader.
@@ -319,7 +319,10 @@ impl Client {
         let mut batch = Batch::new(commands, Instant::now() + self.options.deadline);
         // What happened to the connections since the last call.
         let _ = self.turn(&mut batch, Duration::ZERO);
-        batch.needs_map = self.map_wanted && !commands.iter().all(|one| self.reaches_leader(one));
+        // Idle connections to the other cores of a node that has failed look sound.
+        let has_failed = || self.failed_at.values().any(|at| Some(*at) > self.map_fetched_at);
+        batch.needs_map = self.map_wanted
+            && (has_failed() || !commands.iter().all(|one| self.reaches_leader(one)));
         while batch.unfinished > 0 {
             self.refresh_map(&batch);
             // That may have taken all the time there was, and nothing is sent after it.
@@ -474,8 +477,9 @@ impl Client {
                 let failure = |server: &Address| {
                     self.failed_at.get(server).copied().filter(|at| now < *at + AVOIDANCE)
                 };
-                let turns =
-                    if self.failed_at.is_empty() { 1 } else { self.map.holders(slot).len() };
+                // One that refuses is no better than those.
+                let is_refused = matches!(job.latest, Some(Error::Refused { .. }));
+                let turns = if is_refused { 1 } else { self.map.holders(slot).len() };
                 let mut best = self.picker.pick(&self.map, job.command)?;
                 for _ in 1..turns {
                     let Some(failed_at) = failure(best) else { break };
@@ -680,10 +684,11 @@ impl Client {
             let (seen, connect_deadline) = (link.is_heard(), link.connect_deadline());
             let mut channel = std::mem::replace(&mut link.channel, fresh);
             let address = link.address.clone();
-            self.server_failed(&address);
             if connect_deadline.is_none() {
-                self.remove_link(token);
+                self.links.remove(&token);
+                self.link_of.remove(&address);
             }
+            self.server_failed(&address);
             for ticket in channel.abandon() {
                 let index = ticket as usize;
                 let Some(job) = batch.jobs.get_mut(index) else { continue };

@@ -769,11 +769,24 @@ fn a_call_whose_server_answers_waits_for_no_map() {
     serve_on(listener, Arc::new(script));
     let mut client = short(Options::new(vec![leader]));
     client.set(b"k", b"v").expect_err("refused");
-    // The refusals may have cost the connection.
     client.get(b"k").expect("a value");
     let (before, began) = (fetches.load(Ordering::Relaxed), Instant::now());
-    while began.elapsed() < Duration::from_millis(300) {
+    while began.elapsed() < Duration::from_millis(500) {
         client.get(b"k").expect("a value");
     }
-    assert_eq!(fetches.load(Ordering::Relaxed), before);
+    // The deadline may have cost a connection, which is worth one.
+    assert!(fetches.load(Ordering::Relaxed) <= before + 1);
+}
+
+#[test]
+fn a_read_that_is_refused_tries_a_replica_that_has_failed_before() {
+    let asked = AtomicUsize::new(0);
+    let replica = serve(move |arguments| match is(arguments, "GET") {
+        true if asked.fetch_add(1, Ordering::Relaxed) == 0 => Act::Close,
+        true => bulk("v"),
+        false => ok(),
+    });
+    let leader = lead(vec![replica], |_| Act::Say("-TRYAGAIN overloaded\r\n".into()));
+    let options = Options { read_from: ReadFrom::Replica, ..Options::new(vec![leader]) };
+    assert!(Client::connect(options).expect("a client").get(b"k").expect("a value").is_some());
 }

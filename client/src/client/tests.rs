@@ -140,3 +140,30 @@ fn a_seed_that_fails_once_it_has_been_left_does_not_drive_from_the_next() {
     (0..2).for_each(|_| client.server_failed(&first));
     assert_eq!(client.seed_turn, 1);
 }
+
+#[test]
+fn the_first_call_behind_a_failed_connection_asks_for_the_map_though_its_own_looks_sound() {
+    static FETCHES: AtomicUsize = AtomicUsize::new(0);
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let own = listener.local_addr().expect("an address");
+    let map = format!("*1\r\n*3\r\n:0\r\n:16383\r\n*2\r\n$9\r\n127.0.0.1\r\n:{}\r\n", own.port());
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let (map, mut request) = (map.clone(), [0; 64]);
+            std::thread::spawn(move || {
+                while stream.read(&mut request).is_ok_and(|received| received > 0) {
+                    let is_fetch = request.starts_with(crate::wire::CLUSTER_SLOTS);
+                    FETCHES.fetch_add(usize::from(is_fetch), Ordering::Relaxed);
+                    let reply = if is_fetch { &map } else { "$-1\r\n" };
+                    stream.write_all(reply.as_bytes()).expect("sent");
+                }
+            });
+        }
+    });
+    let mut client = Client::connect(Options::new(vec![own.into()])).expect("a client");
+    client.get(b"k").expect("a miss");
+    client.map_fetched_at = Some(Instant::now() - MAP_INTERVAL);
+    client.server_failed(&Address { host: "127.0.0.1".into(), port: 1 });
+    client.get(b"k").expect("a miss");
+    assert_eq!(FETCHES.load(Ordering::Relaxed), 2);
+}
