@@ -295,7 +295,10 @@ impl Errand for LongWrite {
                 self.withdraw(input, &mut connection.replies, context.requests);
                 self.start_over();
             } else {
-                self.withdraw(input, &mut connection.replies, context.requests);
+                // A shard that has taken all the time would keep the connection waiting once more.
+                if now.0.saturating_sub(self.began.0) < context.facts.request_deadline.0 {
+                    self.withdraw(input, &mut connection.replies, context.requests);
+                }
                 self.is_answered = true;
                 let reply = Reply::bare(Token::default(), status);
                 connection.replies.finish(self.sequence, &reply, None, context.buffers);
