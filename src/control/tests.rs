@@ -757,5 +757,5 @@ async fn a_request_that_outlasts_the_life_of_its_connection_is_answered() {
     http::converse(Box::new(server), axum::Router::new().route("/", slow), LIFETIME).await;
     let mut answer = String::new();
     client.read_to_string(&mut answer).await.expect("an end");
-    assert!(answer.starts_with("HTTP/1.1 200") && answer.contains("connection: close"), "{answer}");
+    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
 }

@@ -12,7 +12,7 @@ const SERVER_TIMES: u16 = memcached::server_time::FEATURE;
 /// asks learns so.
 const FRAME_EXTRAS: u16 = 0x0010;
 /// A NOT_MY_VBUCKET carries the cluster map only if the connection has not been sent this
-/// revision.
+/// edition.
 const DEDUPLICATE_CLUSTER_MAP: u16 = 0x001e;
 /// The vbucket field names the shard and is checked, on any port.
 const STRICT_VBUCKET: u16 = 0xc001;
@@ -29,7 +29,7 @@ pub struct Features {
     pub strict_vbucket: bool,
     /// Whether keys may be longer than memcached's.
     pub long_keys: bool,
-    /// Whether a cluster map is sent once per revision.
+    /// Whether a cluster map is sent once per edition.
     pub deduplicate_cluster_map: bool,
     /// Whether responses say how long their requests were in the server.
     pub server_times: bool,

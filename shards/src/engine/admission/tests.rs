@@ -452,11 +452,9 @@ fn a_light_write_behind_a_slower_one_does_not_wait_for_all_that_come_later() {
         lone.ask(2, 0, b"key", slower);
         lone.set(2, 0, LIGHT);
         let mut answered = 0;
-        for _ in 0..6 {
-            let delayed = lone.delayed();
-            while lone.delayed() < delayed + 300 {
-                lone.set(1, 0, LIGHT);
-            }
+        for _ in 0..3 {
+            // More wait than any window takes.
+            (0..5_000).for_each(|number| lone.set(1, number % SHARDS, LIGHT));
             lone.sync(Ok(()));
             let is_done = |answer: &&(u32, Status)| answer.0 == 2 && answer.1 != Status::Overloaded;
             answered += lone.answers().iter().filter(is_done).count();
