@@ -750,32 +750,11 @@ fn no_port_of_a_node_that_is_cut_off_is_asked_for_the_next_map() {
         if is(arguments, "CLUSTER") { slots(&[&core]) } else { Act::Say("-CLUSTERDOWN\r\n".into()) }
     });
     let [_, any_core] = listeners.map(|listener| serve_on(listener, Arc::clone(&script)));
-    let mut client = Client::connect(Options::new(vec![any_core, successor])).expect("a client");
+    let sibling = serve_on(TcpListener::bind("127.97.53.2:0").expect("a port"), script);
+    let seeds = vec![any_core, sibling, successor];
+    let mut client = Client::connect(Options::new(seeds)).expect("a client");
     client.set(b"k", b"v").expect("done by the successor");
     assert_eq!(fetches.load(Ordering::Relaxed), 1);
-}
-
-#[test]
-fn a_call_whose_server_answers_waits_for_no_map() {
-    let (listener, leader) = reserved();
-    let (own, fetches) = (leader.clone(), Arc::new(AtomicUsize::new(0)));
-    let counted = Arc::clone(&fetches);
-    let script = move |arguments: &[String]| match arguments[0].as_str() {
-        "CLUSTER" if counted.fetch_add(1, Ordering::Relaxed) == 0 => slots(&[&own]),
-        "CLUSTER" => Act::Close,
-        "GET" => bulk("v"),
-        _ => Act::Say("-TRYAGAIN electing\r\n".into()),
-    };
-    serve_on(listener, Arc::new(script));
-    let mut client = short(Options::new(vec![leader]));
-    client.set(b"k", b"v").expect_err("refused");
-    client.get(b"k").expect("a value");
-    let (before, began) = (fetches.load(Ordering::Relaxed), Instant::now());
-    while began.elapsed() < Duration::from_millis(500) {
-        client.get(b"k").expect("a value");
-    }
-    // The deadline may have cost a connection, which is worth one.
-    assert!(fetches.load(Ordering::Relaxed) <= before + 1);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! What takes a resolver or a clock of the test's own; the rest is in `tests/scripted_server.rs`.
 
 use std::io::{Read, Write};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
@@ -43,19 +43,25 @@ fn a_name_that_is_not_known_is_looked_up_once_for_all_commands() {
     assert_eq!((LOOKUPS.load(Ordering::Relaxed), batch.later.len()), (1, 100));
 }
 
-#[test]
-fn nothing_is_sent_after_the_deadline() {
+/// A client whose deadline has passed before it saw its connection made, and the other end of that.
+fn give_up_while_connecting() -> (Client, TcpStream, Batch<'static>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let mut client = direct(listener.local_addr().expect("an address").port());
     client.look_up = |address| Ok(vec![([127, 0, 0, 1], address.port).into()]);
     let now = Instant::now();
     let mut batch = Batch::new(&[Command::Delete { key: b"k" }], now);
     client.route(&mut batch, now);
-    let (mut stream, _) = listener.accept().expect("a connection");
+    let (stream, _) = listener.accept().expect("a connection");
     for (token, link) in &mut client.links {
         batch.fill(*token, &mut link.channel);
     }
     client.give_up(&mut batch, now);
+    (client, stream, batch)
+}
+
+#[test]
+fn nothing_is_sent_after_the_deadline() {
+    let (client, mut stream, batch) = give_up_while_connecting();
     drop(client);
     assert_eq!(stream.read(&mut [0; 64]).expect("an end"), 0);
     assert!(matches!(&batch.outcomes()[..], [Err(error)] if error.class() == Class::NotDone));
@@ -111,17 +117,7 @@ fn a_part_of_a_long_value_is_no_silence() {
 
 #[test]
 fn a_connection_that_takes_longer_than_a_call_goes_on_being_made() {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let mut client = direct(listener.local_addr().expect("an address").port());
-    client.look_up = |address| Ok(vec![([127, 0, 0, 1], address.port).into()]);
-    let now = Instant::now();
-    let mut batch = Batch::new(&[Command::Delete { key: b"k" }], now);
-    client.route(&mut batch, now);
-    for (token, link) in &mut client.links {
-        batch.fill(*token, &mut link.channel);
-    }
-    client.give_up(&mut batch, now);
-    let (mut stream, _) = listener.accept().expect("a connection");
+    let (mut client, mut stream, _) = give_up_while_connecting();
     let server = std::thread::spawn(move || {
         let mut request = [0; 64];
         let length = stream.read(&mut request).expect("a request");
@@ -142,7 +138,7 @@ fn a_seed_that_fails_once_it_has_been_left_does_not_drive_from_the_next() {
 }
 
 #[test]
-fn the_first_call_behind_a_failed_connection_asks_for_the_map_though_its_own_looks_sound() {
+fn a_call_that_has_a_connection_waits_for_a_map_only_behind_a_failure() {
     static FETCHES: AtomicUsize = AtomicUsize::new(0);
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let own = listener.local_addr().expect("an address");
@@ -163,6 +159,9 @@ fn the_first_call_behind_a_failed_connection_asks_for_the_map_though_its_own_loo
     let mut client = Client::connect(Options::new(vec![own.into()])).expect("a client");
     client.get(b"k").expect("a miss");
     client.map_fetched_at = Some(Instant::now() - MAP_INTERVAL);
+    client.map_wanted = true;
+    client.get(b"k").expect("a miss");
+    assert_eq!(FETCHES.load(Ordering::Relaxed), 1);
     client.server_failed(&Address { host: "127.0.0.1".into(), port: 1 });
     client.get(b"k").expect("a miss");
     assert_eq!(FETCHES.load(Ordering::Relaxed), 2);

@@ -279,3 +279,13 @@ fn attempts_that_came_to_nothing_leave_no_stage_and_publish_nothing() {
     }
     assert_eq!(rig.session.outstanding(), 0);
 }
+
+#[test]
+fn a_shard_that_has_taken_all_the_time_is_not_waited_for_to_withdraw_a_stage() {
+    let mut rig = rig();
+    rig.engine.part_outcomes = [None, Some(Status::NoLeader)].into();
+    rig.feed(&request(&[b"SET", b"k", &pattern(2_000_000, 1)]));
+    rig.now.monotonic.0 += rig.facts.request_deadline.0;
+    assert!(rig.exchange(b"").starts_with(b"-"));
+    assert!(!rig.engine.log.contains(&"publish"), "{:?}", rig.engine.log);
+}
