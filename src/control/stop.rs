@@ -21,7 +21,7 @@ pub struct Received {
 
 impl Received {
     /// Installs the handlers. From here on the signals no longer end the process by themselves, and
-    /// SIGHUP does nothing. Must run within the runtime.
+    /// SIGHUP and SIGXFSZ do nothing. Must run within the runtime.
     pub fn install(signals: Signals) -> io::Result<Received> {
         match signals {
             Signals::Ignore => Ok(Received { terminate: None, interrupt: None }),
@@ -29,6 +29,8 @@ impl Received {
                 // It comes when the terminal closes that a node was started from, and would end it
                 // without a handover. The handler stays, though nobody listens.
                 drop(signal(SignalKind::hangup())?);
+                // A write beyond `ulimit -f` is to fail like any other, and be logged.
+                drop(signal(SignalKind::from_raw(libc::SIGXFSZ))?);
                 Ok(Received {
                     terminate: Some(signal(SignalKind::terminate())?),
                     interrupt: Some(signal(SignalKind::interrupt())?),

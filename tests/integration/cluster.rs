@@ -161,6 +161,15 @@ impl Cluster {
         statm.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).expect("pages") * 4096
     }
 
+    /// Lets the kernel refuse all that a node writes beyond the first `bytes` of a file. A write
+    /// that reaches over that place is cut off there.
+    pub fn limit_files(&self, node: u16, bytes: u64) {
+        let limit = libc::rlimit { rlim_cur: bytes, rlim_max: bytes };
+        let (process, former) = (self.process_id(node), std::ptr::null_mut());
+        // SAFETY: the call reads `limit`, and is about a child that has not been waited for.
+        assert_eq!(unsafe { libc::prlimit(process, libc::RLIMIT_FSIZE, &limit, former) }, 0);
+    }
+
     /// SIGSTOP; returns when all threads of the node have stopped. One of them takes the signal and
     /// then stops the others, which go on answering until it has had a CPU.
     pub fn freeze(&self, node: u16) {

@@ -57,7 +57,7 @@ fn write_until(
     let stop = Arc::new(AtomicBool::new(false));
     let writers: Vec<_> = (0..WRITERS)
         .map(|number| {
-            let node = cluster.socket(number as u16 % 3 + 1, 7400);
+            let node = cluster.socket(number as u16 % cluster.shape.nodes + 1, 7400);
             writer(format!("{round}:{number}"), node, acknowledged.clone(), stop.clone())
         })
         .collect();
@@ -209,6 +209,56 @@ fn a_log_with_a_flipped_bit_is_set_aside_and_filled_by_the_others() {
     let said = log.lines().find(|line| line.contains("damaged")).expect("a line that says so");
     assert!(said.contains("ERROR") && said.contains("damaged-1-0-1"), "{said}");
     check(&cluster, 3, &keys);
+}
+
+/// Returns when a write of the node has reached beyond the first `bytes` of a segment, and failed.
+fn fail_disk(cluster: &Cluster, node: u16, bytes: u64) {
+    cluster.limit_files(node, bytes);
+    cluster.wait("the node says that its log has failed", DEADLINE, || {
+        let has_failed =
+            |line: &str| line.starts_with("coracle_core_log_failed") && line.ends_with(" 1");
+        cluster.http(node, "/metrics").is_some_and(|(_, text)| text.lines().any(has_failed))
+            && cluster.http(node, "/healthz").is_some_and(|(status, _)| status == 503)
+    });
+}
+
+#[test]
+fn a_write_that_the_disk_refuses_is_not_acknowledged_and_the_log_goes_on_behind_a_restart() {
+    let mut cluster = Cluster::start(Shape { nodes: 1, ..shape() });
+    let mut keys = Vec::new();
+    for kibibytes in [64, 96, 124] {
+        keys.extend(write_until(&mut cluster, &format!("below-{kibibytes}"), 300, |cluster| {
+            fail_disk(cluster, 1, kibibytes << 10);
+            cluster.kill(1);
+        }));
+        start_all(&mut cluster);
+        check(&cluster, 1, &keys);
+    }
+    let log = std::fs::read_to_string(cluster.log_path(1)).expect("a log");
+    assert!(log.contains("File too large") && !log.contains("damaged"), "{log}");
+}
+
+#[test]
+fn the_others_go_on_beside_a_node_whose_disk_has_failed_and_fill_it_when_it_returns() {
+    let mut cluster = Cluster::start(shape());
+    let mut keys = write_until(&mut cluster, "failing", 500, |cluster| {
+        fail_disk(cluster, 2, 96 << 10);
+    });
+    let mut connection = cluster.resp(1, 7400);
+    for key in (0..100).map(|number| format!("beside:{number}")) {
+        cluster.wait("a write is done without it", DEADLINE, || {
+            connection.call(&[b"SET", key.as_bytes(), key.as_bytes()]).expect("a reply").is_ok()
+        });
+        keys.push(key);
+    }
+    cluster.kill(2);
+    cluster.start_node(2);
+    cluster.wait_until_ready();
+    keys.extend(write_until(&mut cluster, "returned", 500, kill_all));
+    cluster.start_node(2);
+    cluster.start_node(3);
+    cluster.wait_until_ready();
+    check(&cluster, 2, &keys);
 }
 
 /// Starts a server on the data directory of node 1, which must end at once with one line.

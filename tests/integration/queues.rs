@@ -119,25 +119,13 @@ fn who_waits_for_a_job_is_told_that_the_node_stops() {
     assert_eq!(patient.receive().expect("an answer"), Value::Nil);
 }
 
-/// Lets every further write of a node to a file fail.
-fn fail_disk(cluster: &Cluster, node: u16) {
-    let none = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: the call reads `none`, and the id is that of a child which has not been waited for.
-    let outcome = unsafe {
-        libc::prlimit(cluster.process_id(node), libc::RLIMIT_FSIZE, &none, std::ptr::null_mut())
-    };
-    assert_eq!(outcome, 0);
-}
-
 #[test]
 fn a_core_whose_disk_has_failed_sends_its_clients_away_and_takes_no_new_ones() {
-    // SAFETY: no handler is involved. Nodes inherit this, and would be ended by the signal.
-    unsafe { libc::signal(libc::SIGXFSZ, libc::SIG_IGN) };
     let mut cluster = Cluster::start(Shape { durability: "fsync", ..Shape::default() });
     let mut stranded = worker(&cluster, 1, 7400);
     send(&mut stranded, "BLPOP jobs 0");
     wait_for_waiting(&cluster, 1, 1);
-    fail_disk(&cluster, 1);
+    cluster.limit_files(1, 0);
     let mut master = cluster.resp(2, 7400);
     cluster.wait("the log has failed", DEADLINE, || {
         master.command("SET key value");
