@@ -325,6 +325,7 @@ pub enum Operation<'a> {
     },
     /// Run several reads at one time, and without an entry of the log. The key is empty, and the
     /// reply is like that of a `Transaction`; its number is how many bytes were looked at, about.
+    /// Its deadline, of which nothing is left, is the shard's time, if that was ever written.
     /// It waits while any of the keys is due, and so do later reads of the others.
     ReadTransaction {
         /// The reads, encoded one behind the other.

@@ -18,9 +18,11 @@
 //! done, where Redis keeps what it wrote before.
 
 mod calls;
+mod habits;
 pub mod images;
 mod moment;
 pub mod rounds;
+mod shard_time;
 pub mod stage;
 mod unpublished;
 mod unread;

@@ -22,8 +22,6 @@ pub(super) enum Moment {
     /// Nobody has said it.
     #[default]
     Unknown,
-    /// The answer is on its way.
-    Asked,
     /// An expectation for each key.
     Known(Vec<Operation<'static>>),
 }
@@ -45,11 +43,6 @@ impl Moment {
             Status::Ok => Moment::Known(answers.map(|(answer, _)| as_it_is(&answer)).collect()),
             _ => Moment::Unknown,
         }
-    }
-
-    /// Whether the answer is on its way.
-    pub fn is_asked(&self) -> bool {
-        matches!(self, Moment::Asked)
     }
 
     /// Goes on to the state of a replica, if one of its images shows that to be a later one.

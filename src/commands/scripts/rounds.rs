@@ -9,7 +9,8 @@
 //! Where nothing was written no log is, if the keys were all as found at one [moment](Moment).
 //! Unless that is known by then, or the shard is claimed, one more read of all keys confirms them.
 //! Long collections are not read: the copy has [images](super::images) of them. Neither are
-//! [long strings](super::unread), unless a script looks into them.
+//! [long strings](super::unread), unless a script looks into them, nor the
+//! [shard's time](super::shard_time), unless one needs it.
 //!
 //! Invariants:
 //! - A line has one round at a time. Its next step is taken when all that it has asked is answered,
@@ -39,11 +40,12 @@ use shards::transaction::{
     CLAIM, RELEASE, TRANSACTION_COMMANDS_MAX, answers, read_together, together, without_effect,
 };
 
+use super::habits::Habits;
 use super::images::{Images, REMEDIES, Remedy, Wish, has_replica};
 use super::moment::{Moment, inspections};
+use super::shard_time::ShardTime;
 use super::stage::{Failure, Found, Mark, Stage, error_reply};
 use super::unpublished::Unpublished;
-use super::unread::Readers;
 use crate::commands::errors;
 use crate::commands::transactions::as_it_is;
 use crate::pubsub::bytes_of;
@@ -80,6 +82,8 @@ const GUESSING_RUNS_MAX: u32 = 32;
 const UNHEEDED: u32 = u32::MAX;
 /// In that place as well: it is about all keys.
 const ALL_KEYS: u32 = UNHEEDED - 1;
+/// And there: it is asked for the shard's time alone.
+const TIME_ALONE: u32 = UNHEEDED - 2;
 /// What a script that only reads ends with, if it has seen a write that the shard has refused.
 const MISLED: &str = "TRYAGAIN the script has read what another one failed to write";
 
@@ -251,6 +255,7 @@ struct Line {
     jobs: Vec<Job>,
     found: Vec<Found>,
     moment: Moment,
+    time: ShardTime,
     /// What has not been tried yet to come by images.
     remedies: &'static [Remedy],
     /// How many scripts the next round is to have: one, since several had too much; or those of a
@@ -282,7 +287,7 @@ pub struct Rounds {
     /// While a script runs: what decides for it where something is left to chance. It is the same
     /// in each run, so that the keys which it comes to that way can be read for the next.
     pub seed: Option<u64>,
-    readers: Readers,
+    habits: Habits,
     /// An empty store for the next round.
     spare: Option<Box<Store>>,
     lines: BTreeMap<ShardId, Line>,
@@ -366,7 +371,9 @@ impl Rounds {
                     found.reply = Some(*reply);
                     found.value = value.map(<[u8]>::to_vec);
                 } else if reply.token.part == ALL_KEYS {
-                    line.moment = Moment::of(reply, value);
+                    (line.moment, line.time) = (Moment::of(reply, value), ShardTime::of(reply));
+                } else if reply.token.part == TIME_ALONE {
+                    line.time = ShardTime::of(reply);
                 }
                 line.phase = Phase::Reading;
                 if line.is_read() {
@@ -524,7 +531,7 @@ impl Line {
     /// Whether all is answered that was asked about the keys.
     fn is_read(&self) -> bool {
         // Answers come in order, so that the last is the one to be missing.
-        !self.moment.is_asked() && self.found.iter().rev().all(|found| found.reply.is_some())
+        self.time != ShardTime::Asked && self.found.iter().rev().all(|found| found.reply.is_some())
     }
 
     /// Begins a round with the scripts at the front.
@@ -558,7 +565,7 @@ impl Line {
         self.found = keys.into_iter().map(Found::unknown).collect();
         self.rereads = 0;
         self.reads_strings = std::mem::take(&mut self.has_missed_string)
-            || self.jobs.iter().any(|job| rounds.readers.has(job));
+            || self.jobs.iter().any(|job| rounds.habits.reads_strings(job));
         self.remedies = if has_replica(shard, context) { &REMEDIES } else { &[] };
         self.phase = Phase::Reading;
         self.has_claim = self.losses >= LOSSES_BEFORE_CLAIM;
@@ -571,7 +578,11 @@ impl Line {
         let is_asked = !self.has_claim
             && self.has_several_keys()
             && inspect(shard, ALL_KEYS, &self.found, context);
-        self.moment = if is_asked { Moment::Asked } else { Moment::Unknown };
+        let is_time_asked = is_asked
+            || (self.jobs.iter().any(|job| rounds.habits.needs_time(job))
+                && inspect(shard, TIME_ALONE, self.found.get(..1).unwrap_or_default(), context));
+        self.moment = Moment::Unknown;
+        self.time = if is_time_asked { ShardTime::Asked } else { ShardTime::Unknown };
     }
 
     /// Whether one of the round's scripts has. What was read of one key was so at one time.
@@ -709,7 +720,8 @@ impl Line {
             }
             return;
         }
-        let mut stage = Stage::new(&found, rounds.spare.take().map(|store| *store), context);
+        let spare = rounds.spare.take().map(|store| *store);
+        let mut stage = Stage::new(&found, self.time, spare, context);
         let played = self.play(shard, &mut stage, rounds, context);
         let guessed = std::mem::take(&mut stage.unnamed.guessed);
         let (effects, outcomes, spare) = stage.finish(context);
@@ -796,7 +808,7 @@ impl Line {
         &mut self,
         shard: ShardId,
         stage: &mut Stage<'_>,
-        Rounds { lua, readers, .. }: &mut Rounds,
+        Rounds { lua, habits, .. }: &mut Rounds,
         context: &mut SessionContext<'_>,
     ) -> Vec<Played> {
         let began = Instant::now();
@@ -823,9 +835,16 @@ impl Line {
                     (error_reply(errors::READS_TOO_MUCH), Vec::new())
                 }
                 Err(Failure::Unread) => {
-                    readers.add(job);
+                    habits.note_strings(job);
                     self.has_missed_string = true;
                     break;
+                }
+                Err(Failure::NoTime) => {
+                    let ShardTime::Refused(status) = self.time else {
+                        habits.note_time(job);
+                        break;
+                    };
+                    (error_reply(errors::of_status(status)), Vec::new())
                 }
                 Err(Failure::TooLarge) if place > 0 => break,
                 // Keys of other scripts, or of its former runs, have taken the room.

@@ -27,6 +27,7 @@ use shards::transaction::{
 
 use super::calls::{Caller, Unnamed, admit};
 use super::rounds::{FOUND_BYTES_MAX, Job, Native, Program};
+use super::shard_time::{ShardTime, date_of};
 use super::unread;
 use crate::commands::aside::{Aside, ParsedRequest};
 use crate::commands::errors;
@@ -44,6 +45,9 @@ const SPANNED_DATE_MAX: u64 = DEADLINE_MAX - u32::MAX as u64;
 /// Members of a range that one command removes, at most. No script has time for more, and it could
 /// not be ended meanwhile.
 const REMOVED_MAX: u64 = 1 << 17;
+
+/// What a script is told in a run that is taken back for [`Failure::NoTime`].
+const NO_TIME: &str = "TRYAGAIN the shard's time is not known";
 
 /// A key and what it holds.
 #[derive(Debug)]
@@ -84,6 +88,8 @@ pub enum Failure {
     NoImage,
     /// It has looked into a string that was [not read](unread).
     Unread,
+    /// It has needed the [shard's time](super::shard_time), which is not known.
+    NoTime,
 }
 
 /// See the module's description.
@@ -93,6 +99,7 @@ pub struct Stage<'f> {
     /// The keys that scripts have used beside their own.
     pub(super) unnamed: Unnamed,
     store: Store,
+    time: ShardTime,
     aside: Aside,
     /// For the request of a script, and for what it calls.
     parsers: [RequestParser; 2],
@@ -126,11 +133,18 @@ pub struct Stage<'f> {
 impl<'f> Stage<'f> {
     /// A copy of what was found, by ascending keys, in the store that the last stage has left, if
     /// any.
-    pub fn new(found: &'f [Found], spare: Option<Store>, context: &SessionContext<'_>) -> Self {
+    pub fn new(
+        found: &'f [Found],
+        time: ShardTime,
+        spare: Option<Store>,
+        context: &SessionContext<'_>,
+    ) -> Self {
+        let time = time.with(found);
         Stage {
             found,
             unnamed: Unnamed::default(),
-            store: copy(found, spare, context),
+            store: copy(found, time, spare, context),
+            time,
             aside: Aside::new(Resp::Resp2),
             parsers: Default::default(),
             replies: Replies::default(),
@@ -300,6 +314,7 @@ impl<'f> Stage<'f> {
                     }
                     Failure::NoImage => errors::NO_IMAGE,
                     Failure::Unread => errors::READS_TOO_MUCH,
+                    Failure::NoTime => NO_TIME,
                 })
             });
             self.aside.finish_script(job.origin.1, &reply, context.buffers);
@@ -531,7 +546,7 @@ impl<'f> Stage<'f> {
                 std::mem::swap(&mut self.aside, inner);
                 let reply = reply.or_else(|failure| match failure {
                     Failure::Error(text) => Ok(error_reply(&text)),
-                    Failure::TooLarge | Failure::NoImage | Failure::Unread => Err(failure),
+                    _ => Err(failure),
                 })?;
                 self.aside.finish_script(script.origin.1, &reply, context.buffers);
                 self.aside.take_replies(context.buffers, &mut replies);
@@ -613,7 +628,7 @@ impl<'f> Stage<'f> {
 
     /// Makes the copy anew, with what was written up to `mark`.
     fn restore(&mut self, mark: Mark, context: &SessionContext<'_>) {
-        self.store = copy(self.found, None, context);
+        self.store = copy(self.found, self.time, None, context);
         self.effects.truncate(mark.effects);
         self.outcomes.truncate(mark.outcomes);
         let (mut encoded, mut ordinal) = (&self.effects[..], 0);
@@ -645,14 +660,16 @@ impl<'f> Stage<'f> {
         let (mut refusal, mut read_bytes) = (None, 0);
         aside.carry_out(context.buffers, &mut self.replies, |token, command, replies| {
             // One request can ask for the same value many thousand times.
-            let mut too_much = (read_bytes > FOUND_BYTES_MAX).then_some(errors::READS_TOO_MUCH);
+            let mut lack = (read_bytes > FOUND_BYTES_MAX).then_some(errors::READS_TOO_MUCH);
             if self.has_unread && unread::is_needed(self.found, store, command) {
                 self.miss.get_or_insert(Failure::Unread);
-                too_much = Some(errors::READS_TOO_MUCH);
+                lack = Some(errors::READS_TOO_MUCH);
             }
-            if let Some(text) =
-                too_much.or_else(|| why_not_on_copy(store, self.has_missing, command))
-            {
+            if self.time.is_missed_by(&command.operation) {
+                self.miss.get_or_insert(Failure::NoTime);
+                lack = Some(NO_TIME);
+            }
+            if let Some(text) = lack.or_else(|| why_not_on_copy(store, self.has_missing, command)) {
                 refusal = Some(text);
                 return replies.push(Reply::bare(token, Status::TooLarge), None);
             }
@@ -804,15 +821,6 @@ fn version_before_change(store: &mut Store, command: &Command<'_>) -> Option<Ver
     }
 }
 
-/// The date that an operation lets its key expire at.
-fn date_of(operation: &Operation<'_>) -> Option<Millis> {
-    match *operation {
-        Operation::Set { expiry: Expiry::At(date), .. }
-        | Operation::Expire { expiry: Expiry::At(date), .. } => Some(date),
-        _ => None,
-    }
-}
-
 /// Notes a command for the shard to carry out. What it left to chance is named there: the shard has
 /// the members of a set in another order, and would choose others; and its clock has gone on, so
 /// that an entry of a stream would have another id than the script was told, and deadlines would
@@ -868,17 +876,16 @@ fn settings(context: &SessionContext<'_>) -> StoreSettings {
     }
 }
 
-fn copy(found: &[Found], spare: Option<Store>, context: &SessionContext<'_>) -> Store {
+fn copy(
+    found: &[Found],
+    time: ShardTime,
+    spare: Option<Store>,
+    context: &SessionContext<'_>,
+) -> Store {
     let mut store = spare.unwrap_or_else(|| Store::new(settings(context)));
-    // Deadlines are in the shard's time, which may differ from this node's. At the earliest of
-    // these times no key that was found is due.
-    let times = found.iter().filter_map(|found| {
-        let reply = found.reply?;
-        Some(Millis(reply.expires_at?.0.saturating_sub(reply.expires_in?.0)))
-    });
     // Nobody is to know which names share a segment.
     let key_secret = Some(context.now.monotonic.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
-    let opening = Opening::at(times.min().unwrap_or(context.now.wall));
+    let opening = Opening::at(time.known().unwrap_or(context.now.wall));
     store.begin_entry(Opening { key_secret, ..opening });
     for one @ Found { key, reply, value, image } in found {
         if let Some(image) = image {

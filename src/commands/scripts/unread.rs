@@ -7,44 +7,12 @@
 //!
 //! Invariant: no reply and no write depends on the bytes of a string that was not read.
 
-use ahash::AHashSet;
 use shards::collections::Kind;
 use shards::command::{Command, Operation};
 use shards::store::{ReadOutcome, Store};
 use shards::transaction::each;
 
-use super::rounds::{Job, Program};
 use super::stage::Found;
-use crate::scripts::library::Digest;
-
-/// Scripts that a core knows to look into long strings. Beyond that it learns anew.
-const READERS_MAX: usize = 1_000;
-
-/// The scripts that have looked into a long string.
-#[derive(Debug, Default)]
-pub(super) struct Readers(AHashSet<Digest>);
-
-impl Readers {
-    /// Whether long strings should be read for a job.
-    pub fn has(&self, job: &Job) -> bool {
-        digest_of(job).is_none_or(|digest| self.0.contains(digest))
-    }
-
-    /// Notes that a job has looked into one.
-    pub fn add(&mut self, job: &Job) {
-        if self.0.len() >= READERS_MAX {
-            self.0.clear();
-        }
-        self.0.extend(digest_of(job));
-    }
-}
-
-fn digest_of(job: &Job) -> Option<&Digest> {
-    match &job.program {
-        Program::Script { script: (digest, _), .. } => Some(digest),
-        Program::Native(_) | Program::Transaction { .. } => None,
-    }
-}
 
 impl Found {
     /// Whether only the start of its value has come.

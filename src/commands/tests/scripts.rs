@@ -2,6 +2,7 @@
 
 use shards::command::{Command, Operation};
 use shards::contract::Durability;
+use shards::ids::Millis;
 use shards::reply::{Reply, Status, Token};
 use shards::request::RequestBatch;
 use shards::transaction::{CLAIM, RELEASE as RELEASE_OF_CLAIM};
@@ -485,11 +486,22 @@ fn a_sketch_that_expires_on_the_way_to_its_shard_leaves_no_fragment() {
     assert!(rig.command("PFCOUNT k").starts_with(':'));
 }
 
+/// Steps until what a script has written is about to be sent.
+fn step_to_commit(rig: &mut Rig) {
+    for _ in 0..10 {
+        rig.advance_scripts();
+        if rig.requests.requests().iter().any(|request| !request.is_read) {
+            return;
+        }
+        rig.answer();
+    }
+}
+
 /// Runs a script on the key `k`, and lets time pass between that and its commit.
 fn eval_slowly(rig: &mut Rig, script: &str, passing_ms: u64) -> String {
     rig.feed(format!("EVAL \"{script}\" 1 k\r\n").as_bytes());
     rig.answer();
-    rig.advance_scripts();
+    step_to_commit(rig);
     rig.now.wall.0 += passing_ms;
     String::from_utf8_lossy(&rig.exchange(b"")).into_owned()
 }
@@ -746,7 +758,7 @@ fn a_date_that_has_passed_for_a_script_has_for_a_shard_whose_clock_is_behind() {
         let script = format!("redis.call({call}) return redis.call('INCR', 'k')");
         rig.feed(format!("EVAL \"{script}\" 1 k\r\n").as_bytes());
         rig.answer();
-        rig.advance_scripts();
+        step_to_commit(&mut rig);
         rig.now.wall.0 -= 1_000;
         assert_eq!(rig.exchange(b""), b":1\r\n");
         dialogue(&mut rig, &[("GET k", "$1 1"), ("PTTL k", ":-1")]);
@@ -767,4 +779,89 @@ fn a_script_that_stores_much_gets_a_round_of_its_own_where_others_have_taken_the
             rig.exchange(format!("{first}EVAL \"return 7\" {others}{keys}\r\n").as_bytes());
         assert_eq!(String::from_utf8_lossy(&output), ":300\r\n:7\r\n", "beside {others} keys");
     }
+}
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// A node whose wall clock is an hour ahead of its shards, and a date that is a minute ahead there.
+fn with_fast_clock() -> (Rig, u64) {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    let date = rig.now.wall.0 + 60_000;
+    rig.now.wall.0 += HOUR_MS;
+    rig.engine.lag_ms = HOUR_MS;
+    (rig, date)
+}
+
+#[test]
+fn a_script_on_a_node_with_a_fast_wall_clock_expires_nothing_early() {
+    for request in [
+        "EVAL \"redis.call('SET', '{k}a', 2, 'PXAT', DATE)\" 1 {k}a",
+        "EVAL \"redis.pcall('PEXPIREAT', '{k}a', DATE)\" 1 {k}a",
+        "EVAL \"redis.call('PEXPIREAT', '{k}a', DATE)\" 2 {k}a {k}b",
+        "EVAL \"redis.call('GETEX', '{k}a', 'PXAT', DATE)\" 1 {k}b",
+        "MULTI\r\nPEXPIREAT {k}a DATE\r\nEVAL return 1 {k}a\r\nEXEC",
+    ] {
+        let (mut rig, date) = with_fast_clock();
+        rig.command("SET {k}a 1");
+        rig.exchange(format!("{}\r\n", request.replace("DATE", &date.to_string())).as_bytes());
+        assert_eq!(rig.command("PTTL {k}a"), ":60000\r\n", "{request}");
+    }
+}
+
+#[test]
+fn an_entry_that_a_script_adds_has_the_time_of_its_shard() {
+    let mut rig = Rig::with_store();
+    let id = format!("{}-0", rig.now.wall.0);
+    rig.now.wall.0 += HOUR_MS;
+    let reply = eval(&mut rig, "return redis.call('XADD', 'k', '*', 'a', 1)", &["1", "k"]);
+    assert_eq!(reply.lines().nth(1), Some(&id[..]));
+}
+
+#[test]
+fn the_time_is_asked_for_who_has_needed_it_and_takes_no_trip_then() {
+    let (mut rig, date) = with_fast_clock();
+    let mut steps_and_questions = |script: &str| {
+        rig.command("DEL k");
+        rig.engine.log.clear();
+        rig.feed(format!("EVAL \"{script}\" 1 k\r\n").as_bytes());
+        let (steps, _) = steps_to_reply(&mut rig, |_, _| {});
+        (steps, rig.engine.log.iter().filter(|name| **name == "read transaction").count())
+    };
+    let dated = format!("redis.call('SET', 'k', 1, 'PXAT', {date})");
+    let (usual, questions) = steps_and_questions("redis.call('SET', 'k', 1, 'PX', 9)");
+    assert_eq!(questions, 0);
+    assert!(steps_and_questions(&dated).0 > usual);
+    assert_eq!(steps_and_questions(&dated), (usual, 1));
+    assert_eq!(steps_and_questions("redis.call('SET', 'k', 1, 'PX', 9)"), (usual, 0));
+}
+
+/// Runs a script that gives its key a date, while questions for the time are answered by `answer`.
+fn dated_with(rig: &mut Rig, date: u64, answer: impl Fn(Reply) -> Reply) -> String {
+    rig.feed(format!("EVAL \"redis.call('SET', 'k', 1, 'PXAT', {date})\" 1 k\r\n").as_bytes());
+    for _ in 0..10 {
+        rig.advance_scripts();
+        for (reply, value) in rig.engine.run(&std::mem::take(&mut rig.requests), rig.now.wall) {
+            let is_time = reply.expires_in == Some(Millis(0));
+            rig.reply(if is_time { answer(reply) } else { reply }, value.as_deref());
+        }
+    }
+    String::from_utf8_lossy(&rig.output()).into_owned()
+}
+
+#[test]
+fn a_script_that_is_refused_the_time_has_done_nothing() {
+    let (mut rig, date) = with_fast_clock();
+    rig.command("SET k 0");
+    let reply = dated_with(&mut rig, date, |reply| Reply::bare(reply.token, Status::Overloaded));
+    assert_eq!(reply, "-TRYAGAIN overloaded\r\n");
+    dialogue(&mut rig, &[("GET k", "$1 0")]);
+}
+
+#[test]
+fn a_script_goes_by_its_node_where_the_shard_has_no_time_to_tell() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    let date = rig.now.wall.0 + 60_000;
+    let untold = |reply| Reply { expires_in: None, expires_at: None, ..reply };
+    assert_eq!(dated_with(&mut rig, date, untold), "$-1\r\n");
+    dialogue(&mut rig, &[("PTTL k", ":60000")]);
 }

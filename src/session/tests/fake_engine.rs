@@ -75,6 +75,8 @@ pub(crate) struct FakeEngine {
     /// What runs the commands of all shards in the map's place, which has neither streams nor long
     /// collections.
     pub store: Option<Store>,
+    /// How far the time of the map is behind the node's wall clock.
+    pub lag_ms: u64,
 }
 
 /// An empty store, as a shard has it.
@@ -102,14 +104,15 @@ fn run_on(
         },
         false => store.apply(version, command, Answer::Wanted),
     };
-    let Outcome { status, flags, version, number, .. } = outcome;
-    let reply = Reply { flags, version, number, ..Reply::bare(token, status) };
+    let Outcome { status, flags, version, number, expires_in, expires_at, .. } = outcome;
+    let reply =
+        Reply { flags, version, number, expires_in, expires_at, ..Reply::bare(token, status) };
     (reply, outcome.value.map(<[u8]>::to_vec))
 }
 
 impl FakeEngine {
     pub fn run(&mut self, batch: &RequestBatch, wall: Millis) -> Vec<(Reply, Option<Vec<u8>>)> {
-        let mut replies = Vec::new();
+        let (mut replies, wall) = (Vec::new(), Millis(wall.0 - self.lag_ms));
         for request in batch.requests() {
             let bytes = batch.command_bytes(request);
             let (command, length) = Command::decode(bytes).expect("an encoded command");
@@ -436,8 +439,10 @@ impl FakeEngine {
     ) -> Option<(Reply, Option<Vec<u8>>)> {
         let bare = |status| (Reply::bare(token, status), None);
         Some(match command.operation {
-            Operation::Transaction { commands } | Operation::ReadTransaction { commands } => {
-                self.transact(token, shard, commands, wall)
+            Operation::Transaction { commands } => self.transact(token, shard, commands, wall),
+            Operation::ReadTransaction { commands } => {
+                let (reply, answers) = self.transact(token, shard, commands, wall);
+                (Reply { expires_in: Some(Millis(0)), expires_at: Some(wall), ..reply }, answers)
             }
             Operation::Scan { cursor, count } => {
                 let (number, keys) = self.scan(shard, cursor as usize, count as usize);

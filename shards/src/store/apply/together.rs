@@ -118,8 +118,12 @@ impl Store {
         }
         self.parting = answers.into_encoded();
         let number = (looked_at + answered) as u64 + searches.bytes();
+        // Without a stamp the clock may yet begin anew.
+        let time = (self.stamp > Millis(0)).then(|| running.max(self.stamp));
         ReadOutcome::Done(Outcome {
             number,
+            expires_in: time.map(|_| Millis(0)),
+            expires_at: time,
             value: Some(&self.parting),
             ..Outcome::bare(Status::Ok)
         })

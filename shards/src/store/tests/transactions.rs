@@ -8,6 +8,7 @@ use crate::command::{
 use crate::entry::{EntryBuilder, EntryReader};
 use crate::ids::{Index, Millis, Version};
 use crate::reply::{Status, Token};
+use crate::reply_item::ReplyItem;
 use crate::store::{Answer, Opening, ReadOutcome, Store, StoreSettings};
 use crate::strings::{PartQuestion, Sought};
 use crate::transaction::{TRANSACTION_COMMANDS_MAX, answers};
@@ -332,4 +333,21 @@ fn reads_together_see_what_a_transaction_sees_and_wait_while_any_key_is_due() {
     let counted = (store.hits(), store.misses());
     assert!(matches!(store.read(&together, Millis(stamp.0 + 50)), ReadOutcome::Due));
     assert_eq!((store.hits(), store.misses()), counted, "they are counted when they run again");
+}
+
+#[test]
+fn reads_together_tell_the_time_of_a_shard_that_was_written() {
+    let mut store = Store::new(settings(1 << 20));
+    let commands = encoded(&[command("absent", Operation::Inspect { peek: true })]);
+    let told = |store: &mut Store, running| {
+        let together = command("", Operation::ReadTransaction { commands: &commands });
+        let ReadOutcome::Done(outcome) = store.read(&together, running) else { panic!("due") };
+        // Only both together travel to another core.
+        ReplyItem::of(0, &outcome).to_reply(Token::default()).expires_at
+    };
+    assert_eq!(told(&mut store, Millis(7)), None);
+    store.begin_entry(Opening::at(Millis(100)));
+    let later = Millis(store.stamp().0 + 7);
+    assert_eq!(told(&mut store, later), Some(later));
+    assert_eq!(told(&mut store, Millis(0)), Some(store.stamp()));
 }
