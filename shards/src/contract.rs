@@ -360,6 +360,8 @@ pub enum Event {
     /// A replica stopped for good: its log holds what this version cannot read, or its state
     /// differs. A human must look.
     ReplicaStopped(ShardId, String),
+    /// The log has room for only so many more entries with writes, half of what it had or less.
+    RunsOutOfIndexes(ShardId, u64),
 }
 
 /// A watched key, as a replica has it at a moment.

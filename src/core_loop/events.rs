@@ -134,6 +134,12 @@ fn take_event(
             tracing::warn!(%shard, %node, "the shard was recovered elsewhere: its replica is gone");
         }
         Event::Foreign(shard, node) => tell_of_stranger(shard, node),
+        Event::RunsOutOfIndexes(shard, 0) => {
+            tracing::error!(%shard, "its log is used up: writes are refused until it is recovered");
+        }
+        Event::RunsOutOfIndexes(shard, entries_left) => {
+            tracing::warn!(%shard, entries_left, "its log will be used up: plan to recover it");
+        }
         Event::Rebuilt(shard, lasted) => {
             let milliseconds = lasted.0 / 1_000_000;
             tracing::warn!(%shard, milliseconds, "the replica was rebuilt");

@@ -28,6 +28,7 @@ mod bridging;
 mod calm;
 mod claims;
 mod comparison;
+mod exhaustion;
 mod following;
 mod gathering;
 mod giving_way;
@@ -91,7 +92,7 @@ use crate::command::is_encoded_claiming;
 use crate::contract::{CoreConfig, Durability, Event, LeaderView, Now};
 use crate::defect::{self, Defect};
 use crate::entry::EntryBuilder;
-use crate::ids::{Formation, Index, Nanos, NodeId, ReplicaId, ShardId, Term, Version};
+use crate::ids::{Formation, Index, Nanos, NodeId, ReplicaId, ShardId, Term};
 use crate::raft_log::{FORMATION, RaftLog};
 use crate::reply::Status;
 use crate::store::{Opening, ShardClock, Store, StoreSettings, prefetch_address, prefetch_fields};
@@ -101,9 +102,6 @@ use crate::wal::{RecoveredReplica, Stage};
 const PROPOSED_BYTES_MAX: usize = 8 << 20;
 /// Bytes of commands that may wait to be proposed, or for a read round. Beyond it: overloaded.
 pub const GATHERED_BYTES_MAX: usize = 32 << 20;
-/// From this index on writes are refused: one without a version would end every replica, and again
-/// at each start. What is left is for stamps.
-const WRITABLE_INDEX_MAX: u64 = Version::INDEX_MAX - (1 << 32);
 /// While a short write is under way, commands are gathered up to this many bytes per shard and
 /// proposed at its end: nothing proposed meanwhile would be durable here before the next write, and
 /// one message with all of it costs the followers less than many.
@@ -150,6 +148,8 @@ pub struct Replica {
     gathered_bytes: usize,
     /// What writes may come to there: nothing once the log is nearly used up.
     gathered_bytes_max: usize,
+    /// How often the room of the log had halved when that was last told.
+    told_halvings: u8,
     claims: Claims,
     pacing: Pacing,
     trips: Vec<Trip>,
@@ -372,6 +372,7 @@ impl Replica {
             gathered: VecDeque::new(),
             gathered_bytes: 0,
             gathered_bytes_max: GATHERED_BYTES_MAX,
+            told_halvings: 0,
             claims: Claims::new(config.request_deadline, config.tick),
             pacing: Pacing::new(config.request_deadline),
             trips: Vec::new(),
@@ -626,9 +627,7 @@ impl Replica {
         self.store.compact_at_tick();
         self.store.relocate_collections(self.heap, courier.work.relocation_bytes());
         self.expire(now.monotonic, courier);
-        if self.raw.raft.raft_log.committed >= WRITABLE_INDEX_MAX {
-            self.gathered_bytes_max = 0;
-        }
+        self.tick_exhaustion(courier);
         self.last_at_ticks.rotate_left(1);
         self.last_at_ticks[KEEPS_UP_TICKS - 1] = self.log.last();
         self.tick_standings(courier);

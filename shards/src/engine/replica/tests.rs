@@ -6,6 +6,7 @@ use raft::eraftpb::{
     ConfChange, ConfChangeType, ConfState, Entry, EntryType, Message, MessageType,
 };
 
+use super::exhaustion::WRITABLE_INDEX_MAX;
 use super::{GATHERED_BYTES_MAX, Replica, SnapshotUse};
 use crate::command::{Command, Expiry, Operation, SetCondition};
 use crate::contract::{CoreConfig, Durability, Finding, Now};
@@ -287,7 +288,7 @@ fn a_log_that_is_nearly_used_up_takes_reads_and_no_writes() {
     let mut replica = Replica::found(&config(), now(), ShardId(0), id(1), formation);
     with_courier(|courier| {
         replica.tick(now(), &[], courier);
-        replica.raw.raft.raft_log.committed = super::WRITABLE_INDEX_MAX;
+        replica.raw.raft.raft_log.committed = WRITABLE_INDEX_MAX;
         replica.tick(now(), &[], courier);
     });
     let origin = super::Origin::Local(crate::reply::Token::default());
@@ -296,6 +297,25 @@ fn a_log_that_is_nearly_used_up_takes_reads_and_no_writes() {
         let parcel = super::Parcel { origin, ordered: false, is_read, command, deadline };
         assert_eq!(replica.submit(&parcel), outcome);
     }
+}
+
+#[test]
+fn a_log_says_so_whenever_its_room_has_halved_and_when_none_is_left() {
+    let formation = Formation { epoch: 1, members: vec![id(1)] };
+    let mut replica = Replica::found(&config(), now(), ShardId(0), id(1), formation);
+    let half = 1 << 39;
+    with_courier(|courier| {
+        replica.tick(now(), &[], courier);
+        for left in [half, half - 1, half - 2, half / 2, half / 2 - 1, 1, 0, 0] {
+            replica.raw.raft.raft_log.committed = WRITABLE_INDEX_MAX - left;
+            replica.tick(now(), &[], courier);
+        }
+        let told = courier.events.iter().filter_map(|event| match event {
+            crate::contract::Event::RunsOutOfIndexes(_, left) => Some(*left),
+            _ => None,
+        });
+        assert_eq!(told.collect::<Vec<_>>(), [half - 1, half / 2 - 1, 1, 0]);
+    });
 }
 
 #[test]
