@@ -415,13 +415,18 @@ impl Session {
         self.connection.replies.outstanding()
     }
 
-    /// Gives back what long replies have left; called now and then for sessions that are in use.
+    /// Gives back what long requests and replies have left; called now and then for sessions that
+    /// are in use.
     pub fn shrink(&mut self) {
+        if let Protocol::Resp(state) = &mut self.protocol {
+            state.shrink();
+        }
         self.connection.replies.shrink();
     }
 
     /// Gives memory back; called now and then for sessions that have been idle for a while.
     pub fn trim(&mut self) {
+        self.shrink();
         self.connection.replies.trim();
         if let Some(scripts) = &mut self.connection.scripts {
             scripts.trim();

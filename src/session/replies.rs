@@ -165,6 +165,8 @@ impl Slot {
     }
 }
 
+/// Parts that a connection in use keeps room for: more than pipelines of usual commands have.
+const PARTS_KEPT: usize = 4 << 10;
 /// The shard for which calls to all cores count, since they have none.
 pub const CALLED: ShardId = ShardId(0);
 
@@ -892,8 +894,11 @@ impl ReplyQueue {
             + self.long_reads.capacity_bytes()
     }
 
-    /// Gives memory back that only long replies have needed.
+    /// Gives memory back that only long replies have needed, or commands with very many keys.
     pub fn shrink(&mut self) {
+        if self.parts.len() <= PARTS_KEPT {
+            self.parts.shrink_to(PARTS_KEPT);
+        }
         self.stash.shrink();
         self.held.shrink();
     }

@@ -100,6 +100,17 @@ impl RespState {
             && is_about_keys(self.parser.arguments(input).at(0))
     }
 
+    /// Gives back what a request with many arguments has left.
+    pub fn shrink(&mut self) {
+        self.parser.shrink();
+    }
+
+    /// Memory held.
+    #[cfg(test)]
+    pub fn capacity_bytes(&self) -> usize {
+        self.parser.capacity_bytes()
+    }
+
     /// Takes whole requests from the front of `input`, as many as the limits allow.
     pub fn receive(
         &mut self,

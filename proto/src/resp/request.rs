@@ -266,6 +266,19 @@ impl RequestParser {
         !matches!(self.state, State::Start)
     }
 
+    /// Gives back what the arguments of the last request have taken, which otherwise stays until
+    /// the next one is parsed. They cannot be asked for afterwards.
+    pub fn shrink(&mut self) {
+        if !self.is_within_request() {
+            self.forget_arguments();
+        }
+    }
+
+    /// Memory held, in bytes.
+    pub fn capacity_bytes(&self) -> usize {
+        self.spans.capacity() * size_of::<Span>() + self.unquoted.capacity()
+    }
+
     #[inline]
     fn forget_arguments(&mut self) {
         self.spans.clear();

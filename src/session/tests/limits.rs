@@ -7,6 +7,7 @@ use shards::command::VALUE_BYTES_MAX;
 use super::Rig;
 use crate::session::PortKind;
 use crate::session::replies::QUESTIONS_MAX;
+use crate::session::{Protocol, Session};
 
 #[test]
 fn no_more_requests_are_taken_than_may_be_in_flight() {
@@ -159,7 +160,7 @@ fn an_idle_session_holds_no_buffers() {
     assert_eq!(rig.session.connection.replies.capacity_bytes(), 0);
     assert_eq!(rig.command("GET a"), "$1\r\nb\r\n");
     // What a connection costs without its socket.
-    assert!(size_of::<crate::session::Session>() <= 800);
+    assert!(size_of::<Session>() <= 800);
 }
 
 #[test]
@@ -172,6 +173,28 @@ fn a_session_in_use_gives_back_what_a_long_reply_has_left() {
     rig.session.shrink();
     let after = rig.session.connection.replies.capacity_bytes();
     assert!(after < before / 4, "{after} of {before} bytes");
+}
+
+#[test]
+fn a_session_gives_back_what_a_command_with_very_many_keys_has_left() {
+    for give_back in [Session::shrink, Session::trim] {
+        let mut rig = Rig::new(PortKind::AnyCore);
+        let keys: Vec<_> = (0..100_000).map(|key| key.to_string()).collect();
+        let words = ["DEL"].into_iter().chain(keys.iter().map(String::as_str));
+        let mut request = Vec::new();
+        encode::request(&mut request, &words.map(str::as_bytes).collect::<Vec<_>>());
+        let (first, second) = request.split_at(request.len() / 2);
+        rig.feed(first);
+        give_back(&mut rig.session);
+        assert_eq!(rig.exchange(second), b":0\r\n");
+        let held_bytes = |session: &Session| {
+            let Protocol::Resp(state) = &session.protocol else { panic!("another protocol") };
+            state.capacity_bytes() + session.connection.replies.capacity_bytes()
+        };
+        assert!(held_bytes(&rig.session) > 1 << 20, "{}", held_bytes(&rig.session));
+        give_back(&mut rig.session);
+        assert!(held_bytes(&rig.session) < 100 << 10, "{}", held_bytes(&rig.session));
+    }
 }
 
 #[test]
