@@ -812,7 +812,7 @@ impl Line {
         context: &mut SessionContext<'_>,
     ) -> Vec<Played> {
         let began = Instant::now();
-        let mut played = Vec::with_capacity(self.jobs.len());
+        let (mut played, mut has_missed_time) = (Vec::with_capacity(self.jobs.len()), false);
         for (place, job) in self.jobs.iter_mut().enumerate() {
             if place > 0 && (began.elapsed() > lua.time_limits.round || stage.is_crowded()) {
                 break;
@@ -842,6 +842,7 @@ impl Line {
                 Err(Failure::NoTime) => {
                     let ShardTime::Refused(status) = self.time else {
                         habits.note_time(job);
+                        has_missed_time = true;
                         break;
                     };
                     (error_reply(errors::of_status(status)), Vec::new())
@@ -857,7 +858,7 @@ impl Line {
             };
             played.push(Played { reply, calls, from, to: stage.mark() });
         }
-        if !self.has_missed_string && !played.is_empty() {
+        if !self.has_missed_string && !has_missed_time && !played.is_empty() {
             self.width = (played.len() < self.jobs.len()).then_some(played.len());
         }
         self.begin_anew(played.len());

@@ -4,7 +4,11 @@
 //! of several keys. Most scripts have no use for it, and their rounds do not ask. One that has, and
 //! finds it unknown, is taken back and runs again with it, and so do its later calls on this core.
 //!
-//! Invariant: no write depends on this node's wall clock, unless the shard has no time to tell.
+//! What it does not do: ask for the sake of EXPIRETIME. Behind a span that the script has just set,
+//! that may count from this node's wall clock.
+//!
+//! Invariant: whether a date has passed, and which id an entry gets, does not depend on that clock,
+//! unless the shard has no time to tell.
 
 use shards::collections::{Action, Call, Kind};
 use shards::command::{Expiry, Operation};
@@ -39,14 +43,14 @@ impl ShardTime {
         }
     }
 
-    /// The earliest of this and the times at which keys with deadlines were found. None of them is
-    /// due then.
+    /// The earliest of the times at which keys with deadlines were found, or else this. None of
+    /// them is due then. This may be from before they were written, and would add to their lives.
     pub(super) fn with(self, found: &[Found]) -> ShardTime {
         let times = found.iter().filter_map(|found| {
             let reply = found.reply?;
             Some(Millis(reply.expires_at?.0.saturating_sub(reply.expires_in?.0)))
         });
-        times.chain(self.known()).min().map_or(self, ShardTime::Known)
+        times.min().map_or(self, ShardTime::Known)
     }
 
     /// The time, if it is known.
@@ -61,11 +65,16 @@ impl ShardTime {
             return false;
         }
         match *operation {
-            Operation::Change { call } => Call::decode(call)
-                .is_some_and(|call| (call.kind, call.action) == (Kind::Stream, Action::Append)),
+            Operation::Change { call } => Call::decode(call).is_some_and(makes_id),
             _ => date_of(operation).is_some(),
         }
     }
+}
+
+/// Whether it adds an entry to a stream, and leaves its id to the time.
+fn makes_id(mut call: Call<'_>) -> bool {
+    (call.kind, call.action) == (Kind::Stream, Action::Append)
+        && call.elements.next().flatten().is_none_or(<[u8]>::is_empty)
 }
 
 /// The date that an operation lets its key expire at.

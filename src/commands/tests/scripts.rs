@@ -486,22 +486,24 @@ fn a_sketch_that_expires_on_the_way_to_its_shard_leaves_no_fragment() {
     assert!(rig.command("PFCOUNT k").starts_with(':'));
 }
 
-/// Steps until what a script has written is about to be sent.
-fn step_to_commit(rig: &mut Rig) {
+/// Steps until a script is done, or what it has written is about to be sent.
+fn step_to_reply_or_commit(rig: &mut Rig) {
     for _ in 0..10 {
         rig.advance_scripts();
-        if rig.requests.requests().iter().any(|request| !request.is_read) {
+        let is_done = rig.requests.is_empty() && !rig.scripts.is_due();
+        if is_done || rig.requests.requests().iter().any(|request| !request.is_read) {
             return;
         }
         rig.answer();
     }
+    panic!("the script goes on reading");
 }
 
 /// Runs a script on the key `k`, and lets time pass between that and its commit.
 fn eval_slowly(rig: &mut Rig, script: &str, passing_ms: u64) -> String {
     rig.feed(format!("EVAL \"{script}\" 1 k\r\n").as_bytes());
     rig.answer();
-    step_to_commit(rig);
+    step_to_reply_or_commit(rig);
     rig.now.wall.0 += passing_ms;
     String::from_utf8_lossy(&rig.exchange(b"")).into_owned()
 }
@@ -758,7 +760,7 @@ fn a_date_that_has_passed_for_a_script_has_for_a_shard_whose_clock_is_behind() {
         let script = format!("redis.call({call}) return redis.call('INCR', 'k')");
         rig.feed(format!("EVAL \"{script}\" 1 k\r\n").as_bytes());
         rig.answer();
-        step_to_commit(&mut rig);
+        step_to_reply_or_commit(&mut rig);
         rig.now.wall.0 -= 1_000;
         assert_eq!(rig.exchange(b""), b":1\r\n");
         dialogue(&mut rig, &[("GET k", "$1 1"), ("PTTL k", ":-1")]);
@@ -835,9 +837,14 @@ fn the_time_is_asked_for_who_has_needed_it_and_takes_no_trip_then() {
     assert_eq!(steps_and_questions("redis.call('SET', 'k', 1, 'PX', 9)"), (usual, 0));
 }
 
-/// Runs a script that gives its key a date, while questions for the time are answered by `answer`.
+/// Runs a script that gives its key a date, [with the time answered](with_time_answered) so.
 fn dated_with(rig: &mut Rig, date: u64, answer: impl Fn(Reply) -> Reply) -> String {
     rig.feed(format!("EVAL \"redis.call('SET', 'k', 1, 'PXAT', {date})\" 1 k\r\n").as_bytes());
+    with_time_answered(rig, answer)
+}
+
+/// What the scripts that wait come to, where questions for the time are answered by `answer`.
+fn with_time_answered(rig: &mut Rig, answer: impl Fn(Reply) -> Reply) -> String {
     for _ in 0..10 {
         rig.advance_scripts();
         for (reply, value) in rig.engine.run(&std::mem::take(&mut rig.requests), rig.now.wall) {
@@ -859,9 +866,31 @@ fn a_script_that_is_refused_the_time_has_done_nothing() {
 
 #[test]
 fn a_script_goes_by_its_node_where_the_shard_has_no_time_to_tell() {
+    for (later_ms, left) in [(0, ":-2"), (HOUR_MS, ":3660000")] {
+        let (mut rig, date) = with_fast_clock();
+        let untold = |reply| Reply { expires_in: None, expires_at: None, ..reply };
+        assert_eq!(dated_with(&mut rig, date + later_ms, untold), "$-1\r\n");
+        dialogue(&mut rig, &[("PTTL k", left)]);
+    }
+}
+
+#[test]
+fn a_time_that_was_told_before_a_key_was_written_adds_nothing_to_its_life() {
     let mut rig = Rig::new(PortKind::AnyCore);
-    let date = rig.now.wall.0 + 60_000;
-    let untold = |reply| Reply { expires_in: None, expires_at: None, ..reply };
-    assert_eq!(dated_with(&mut rig, date, untold), "$-1\r\n");
-    dialogue(&mut rig, &[("PTTL k", ":60000")]);
+    rig.command("SET {k}a 1 PX 1000");
+    rig.feed(b"EVAL \"return redis.call('PTTL', KEYS[1])\" 2 {k}a {k}b\r\n");
+    let earlier = Some(Millis(rig.now.wall.0 - 200));
+    let reply = with_time_answered(&mut rig, |reply| Reply { expires_at: earlier, ..reply });
+    assert_eq!(reply, ":1000\r\n");
+}
+
+#[test]
+fn an_entry_with_an_id_of_its_own_needs_no_time() {
+    let mut rig = Rig::with_store();
+    for id in ["5-1", "5-*"] {
+        let reply =
+            eval(&mut rig, "return redis.call('XADD', 'k', ARGV[1], 'a', 1)", &["1", "k", id]);
+        assert!(reply.starts_with("$3\r\n5-"), "{reply}");
+    }
+    assert!(!rig.engine.log.contains(&"read transaction"), "{:?}", rig.engine.log);
 }
