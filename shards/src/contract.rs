@@ -316,6 +316,13 @@ pub enum Event {
     /// The new leader has moved shard time forward by so much, to the wall clock at most: it was
     /// down, and no voter has counted the time since the last stamp.
     ClockStepped(ShardId, Millis),
+    /// The time of a shard that is led here is seconds from the wall clock.
+    ClocksDiffer {
+        /// Which.
+        shard: ShardId,
+        /// By how much the wall clock is ahead; below zero where it is behind.
+        wall_ahead_ms: i64,
+    },
     /// Writes have waited for the follower on this node, and do not for a while: it is too slow.
     LeftBehind(ShardId, NodeId),
     /// This core has too much to apply, and asks its leaders to send it no entries.

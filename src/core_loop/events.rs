@@ -3,6 +3,8 @@
 //! What concerns many shards at once, as after a start, is one line for the turn. The lines for
 //! each shard are at the level of debugging.
 
+use std::cmp::max_by_key;
+
 use shards::contract::{Difference, Event};
 use shards::ids::{CoreIndex, NodeId, ShardId};
 
@@ -24,12 +26,15 @@ struct Tally {
     delay_ms: u64,
     /// The longest step of a shard's time.
     step_ms: u64,
+    apart: u64,
+    /// The furthest that the wall clock is from the time of those.
+    wall_ahead_ms: i64,
 }
 
 impl Tally {
     fn tell(&self, core: CoreIndex) {
-        let &Tally { formed, led, lost, joining, restored, promoted, given, delay_ms, step_ms } =
-            self;
+        let &Tally { formed, led, lost, joining, restored, promoted, given, .. } = self;
+        let &Tally { delay_ms, step_ms, apart, wall_ahead_ms, .. } = self;
         if formed + led + lost > 0 {
             tracing::info!(%core, formed, led, lost, "shards formed; leaderships won and lost");
         }
@@ -38,6 +43,10 @@ impl Tally {
         }
         if step_ms >= 1_000 {
             tracing::info!(%core, step_ms, "shard time makes up for an outage");
+        }
+        if apart > 0 {
+            let text = "the wall clock and the time of shards differ";
+            tracing::warn!(%core, shards = apart, wall_ahead_ms, "{text}");
         }
         if joining + restored + promoted > 0 {
             tracing::info!(%core, joining, restored, promoted, "replicas on their way to a voter");
@@ -95,6 +104,12 @@ fn take_event(
         Event::ClockStepped(shard, step) => {
             tally.step_ms = tally.step_ms.max(step.0);
             tracing::debug!(%shard, step_ms = step.0, "shard time steps forward");
+        }
+        Event::ClocksDiffer { shard, wall_ahead_ms } => {
+            tally.apart += 1;
+            tally.wall_ahead_ms =
+                max_by_key(tally.wall_ahead_ms, wall_ahead_ms, |ms| ms.unsigned_abs());
+            tracing::debug!(%shard, wall_ahead_ms, "its time is not the wall clock's");
         }
         Event::LeftBehind(shard, node) => {
             counters.followers_left_behind += 1;

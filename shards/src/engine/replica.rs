@@ -640,6 +640,7 @@ impl Replica {
             self.tick_preference(avoid, is_draining, courier);
             self.tick_time();
             let running = self.clock.running(now);
+            self.compare_clocks(running, now, courier);
             let next_due = self.store.next_due();
             self.removal_wanted |= self.store.is_above_limit();
             self.removal_wanted |= next_due.is_some_and(|due| due <= running);

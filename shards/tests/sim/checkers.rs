@@ -184,7 +184,7 @@ impl Checkers {
                 self.violation(format!("{at} takes shard {shard} of node {node} for foreign"));
             }
             Event::Succeeded(..) | Event::Rebuilt(..) | Event::SnapshotInterrupted(..) => {}
-            Event::RunsOutOfIndexes(..) => {}
+            Event::RunsOutOfIndexes(..) | Event::ClocksDiffer { .. } => {}
             Event::Swamped { .. } => self.swampings += 1,
             Event::GaveWay { to, .. } => self.given_to.push(*to),
             Event::Bridged(_, to) => self.given_to.push(*to),

@@ -319,6 +319,29 @@ fn a_log_says_so_whenever_its_room_has_halved_and_when_none_is_left() {
 }
 
 #[test]
+fn a_leader_tells_of_a_wall_clock_that_is_far_from_its_shard_and_again_where_that_doubles() {
+    let formation = Formation { epoch: 1, members: vec![id(1)] };
+    let at = |ahead_s: i64| Now { wall: Millis((1_000_000 + 1_000 * ahead_s) as u64), ..now() };
+    let mut replica = Replica::found(&config(), at(0), ShardId(0), id(1), formation);
+    let mut journal = Journal::new(&config(), &Recovered::default());
+    with_courier(|courier| {
+        replica.tick(at(0), &[], courier);
+        replica.end_turn(at(0), &mut journal, courier);
+        // Its time begins anew with the first write.
+        replica.tick(at(100), &[], courier);
+        replica.store.begin_entry(crate::store::Opening::at(at(0).wall));
+        for ahead_s in [7, 8, 7, 8, 15, 16, 0, -9, -9] {
+            replica.tick(at(ahead_s), &[], courier);
+        }
+        let told = courier.events.iter().filter_map(|event| match event {
+            crate::contract::Event::ClocksDiffer { wall_ahead_ms, .. } => Some(*wall_ahead_ms),
+            _ => None,
+        });
+        assert_eq!(told.collect::<Vec<_>>(), [8_000, 16_000, -9_000]);
+    });
+}
+
+#[test]
 fn nothing_is_kept_of_entries_that_raft_does_not_look_at() {
     for msg_type in [
         MessageType::MsgAppendResponse,

@@ -23,6 +23,10 @@ use crate::engine::Courier;
 use crate::ids::{Index, Millis, Term};
 use crate::store::ShardClock;
 
+/// A leader says so where its wall clock and its shard's time are this far apart. Failovers and
+/// clocks that are kept in step come to far less.
+const APART_MS_MIN: u64 = 8_000;
+
 /// What a voter says of the time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Testimony {
@@ -61,6 +65,8 @@ pub(super) struct Timekeeping {
     votes: Vec<(u64, Option<Testimony>)>,
     /// The term of that campaign, and where the log ended during it.
     campaign: (Term, (Index, Term)),
+    /// How far from the wall clock the shard's time was when that was last told.
+    told_apart_ms: u64,
 }
 
 impl Timekeeping {
@@ -70,6 +76,7 @@ impl Timekeeping {
             in_step: 0,
             votes: Vec::new(),
             campaign: (Term(0), (Index(0), Term(0))),
+            told_apart_ms: 0,
         }
     }
 }
@@ -144,6 +151,19 @@ impl Replica {
         let in_step = members.filter(|(_, it)| it.state == ProgressState::Replicate).count();
         let before = std::mem::replace(&mut self.timekeeping.in_step, in_step);
         self.stamp_wanted |= in_step > before && self.store.stamp() > Millis(0);
+    }
+
+    /// Says so where the wall clock is far from the `running` time, and again where that doubles.
+    /// Which of them is right, only a human knows.
+    pub(super) fn compare_clocks(&mut self, running: Millis, now: Now, courier: &mut Courier<'_>) {
+        let (apart_ms, told_ms) = (running.0.abs_diff(now.wall.0), self.timekeeping.told_apart_ms);
+        if apart_ms < APART_MS_MIN / 2 {
+            self.timekeeping.told_apart_ms = 0;
+        } else if apart_ms >= APART_MS_MIN && apart_ms / 2 >= told_ms && self.knows_a_stamp() {
+            self.timekeeping.told_apart_ms = apart_ms;
+            let wall_ahead_ms = now.wall.0.wrapping_sub(running.0) as i64;
+            courier.event(Event::ClocksDiffer { shard: self.shard, wall_ahead_ms });
+        }
     }
 
     /// Takes what a vote says of the time, before raft-rs sees it.
