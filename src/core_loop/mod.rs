@@ -24,6 +24,7 @@
 
 mod backlog;
 mod client;
+mod complaints;
 mod corks;
 mod events;
 mod gate;
@@ -193,8 +194,7 @@ pub struct Shared {
     refusals: Seats,
     /// Room for connections of peers that have not greeted.
     pub strangers: Strangers,
-    /// What was last said about each peer that was refused.
-    complaints: RefCell<std::collections::BTreeMap<Address, String>>,
+    complaints: RefCell<complaints::Complaints>,
     /// Whether it was said that one speaks another version, and so cannot say who it is.
     has_met_other_version: Cell<bool>,
 }
@@ -401,16 +401,10 @@ impl Shared {
 
     /// Logs why a peer was refused, once for each reason.
     pub fn complain_about(&self, from: Address, source: Option<SocketAddr>, reason: &str) {
-        let mut complaints = self.complaints.borrow_mut();
-        // Strangers can claim any address: what they make us remember is bounded.
-        if complaints.len() >= 1_024 {
-            complaints.clear();
-        }
-        let last = complaints.entry(from).or_default();
-        if last != reason {
+        let second = self.state.borrow().now_second();
+        if self.complaints.borrow_mut().admit(from, reason, second) {
             let source = source.map(|source| source.ip());
             tracing::warn!(peer = %from, ?source, reason, "refused a peer");
-            reason.clone_into(last);
         }
     }
 
