@@ -11,6 +11,7 @@
 
 use shards::contract::{AdminCommand, CareCounts, LeaderView, ReadCounts, ShardStatus};
 use shards::ids::{CoreIndex, NodeId};
+use shards::reply::Class;
 
 use crate::disk::writer::LogCounters;
 use crate::durations::Durations;
@@ -63,6 +64,8 @@ pub struct CoreCounters {
     pub connections_accepted: u64,
     /// Client connections turned away because there were too many.
     pub connections_refused: u64,
+    /// Client connections closed since they did not take their replies or messages.
+    pub connections_cut: u64,
     /// Client connections closed for what they sent, or did not send in time.
     pub protocol_errors: u64,
     /// Commands taken from client connections.
@@ -71,6 +74,10 @@ pub struct CoreCounters {
     pub wrong_passwords: u64,
     /// Commands refused since they had waited on their socket for too long.
     pub late_commands: u64,
+    /// Requests to shards that were not done. A command may make several.
+    pub requests_not_done: u64,
+    /// And those of which that is unknown.
+    pub requests_unknown: u64,
     /// Commands that waited because the way to their leader was full.
     pub delayed_commands: u64,
     /// Times that writes have ceased to wait for a follower.
@@ -122,4 +129,13 @@ pub struct CoreCounters {
     pub lateness_ns_max: u64,
     /// What the core's log counts; nothing without a log.
     pub log: LogCounters,
+}
+
+impl CoreCounters {
+    /// Counts a request to a shard that has come to an outcome of this class, unless it is done.
+    #[cold]
+    pub fn count_failure(&mut self, class: Class) {
+        self.requests_not_done += u64::from(class == Class::NotDone);
+        self.requests_unknown += u64::from(class == Class::Unknown);
+    }
 }

@@ -34,6 +34,9 @@ const CORE_METRICS: &[CoreMetric] = &[
     ("connections_refused_total", Kind::Counter, "Client connections beyond the limit.", |c| {
         c.connections_refused
     }),
+    ("connections_cut_total", Kind::Counter, "Clients cut off for not taking replies.", |c| {
+        c.connections_cut
+    }),
     ("protocol_errors_total", Kind::Counter, "Connections closed for wrong or late input.", |c| {
         c.protocol_errors
     }),
@@ -44,6 +47,12 @@ const CORE_METRICS: &[CoreMetric] = &[
     }),
     ("late_commands_total", Kind::Counter, "Commands refused for having waited too long.", |c| {
         c.late_commands
+    }),
+    ("requests_not_done_total", Kind::Counter, "Requests to shards that were not done.", |c| {
+        c.requests_not_done
+    }),
+    ("requests_unknown_total", Kind::Counter, "Requests to shards of unknown outcome.", |c| {
+        c.requests_unknown
     }),
     ("followers_left_behind_total", Kind::Counter, "Followers too slow to be waited for.", |c| {
         c.followers_left_behind
@@ -106,6 +115,9 @@ const CORE_METRICS: &[CoreMetric] = &[
     ("log_written_bytes_total", Kind::Counter, "Bytes written to the log.", |c| c.log.bytes),
     ("log_write_nanoseconds_total", Kind::Counter, "Time that writes of the log took.", |c| {
         c.log.write_ns
+    }),
+    ("log_waiting_seconds", Kind::Gauge, "Age of the write of the log that is under way.", |c| {
+        c.log.waiting_seconds
     }),
     ("log_segments", Kind::Gauge, "Segments of the log in use.", |c| c.log.segments),
     ("log_spare_segments", Kind::Gauge, "Files ready to become segments.", |c| c.log.spares),

@@ -49,6 +49,8 @@ pub fn judge(
             reasons.push(format!(
                 "the disk has no room for the log of core {core}, or the process no descriptor"
             ));
+        } else if counters.log.hangs() {
+            reasons.push(format!("a write of the log of core {core} hangs"));
         }
     }
     let placement = collector.placement();

@@ -53,6 +53,7 @@ struct Script {
     operations: u64,
     silent: Option<(NodeId, CoreIndex)>,
     log_failed: Option<(NodeId, CoreIndex)>,
+    log_waiting_seconds: u64,
     health: BTreeMap<(NodeId, ShardId), Health>,
     unheard: BTreeSet<NodeId>,
     follower_lag: Option<u64>,
@@ -132,6 +133,7 @@ fn report(config: &NodeConfig, core: CoreIndex, script: &Script) -> CoreReport {
             turn_ns_max: 5_000,
             log: LogCounters {
                 failed: u64::from(script.log_failed == Some((config.node, core))),
+                waiting_seconds: script.log_waiting_seconds,
                 ..LogCounters::default()
             },
             ..CoreCounters::default()
@@ -491,6 +493,17 @@ fn a_node_that_is_late_with_applying_few_long_entries_is_not_ready() {
     locked(&cluster.script).late = Some(NodeId(2));
     let (status, text) = cluster.get(2, "/readyz");
     assert!(status == 503 && text.contains("shard 0 is late with applying"), "{text}");
+}
+
+#[test]
+fn a_node_whose_disk_does_not_answer_is_not_ready() {
+    let cluster = cluster();
+    locked(&cluster.script).log_waiting_seconds = 5;
+    let deadline = Instant::now() + DEADLINE;
+    while !cluster.get(1, "/readyz").1.contains("a write of the log of core 0 hangs") {
+        assert!(Instant::now() < deadline, "it must show");
+    }
+    assert_eq!(cluster.get(1, "/healthz").0, 200, "a restart would not help");
 }
 
 #[test]

@@ -385,6 +385,11 @@ impl Client {
         self.resume_if_due();
     }
 
+    /// See [`Session::is_owed_too_much`].
+    pub fn is_owed_too_much(&self) -> bool {
+        self.session.is_owed_too_much()
+    }
+
     /// See [`Session::has_waiting_messages`].
     pub fn has_waiting_messages(&self) -> bool {
         self.session.has_waiting_messages()

@@ -27,6 +27,8 @@ pub struct LogPort {
     files: Option<Arc<FileCounts>>,
     /// What the engine was last told about the room on the disk.
     told_room_bytes: Option<u64>,
+    /// Whether a write is under way, or waits for its segment.
+    is_writing: bool,
 }
 
 impl LogPort {
@@ -49,6 +51,23 @@ impl LogPort {
         (self.told_room_bytes.replace(room_bytes) != Some(room_bytes)).then_some(room_bytes)
     }
 
+    /// Counts a second for the write under way. Returns whether that begins to hang with it. They
+    /// are counted and not read off a clock: it is no fault of a disk if its process was paused.
+    fn count_second(&mut self) -> bool {
+        // That the disk is full is told by who finds it so.
+        let is_full = self.files.as_ref().is_some_and(|it| it.is_full.load(Ordering::Relaxed));
+        let hung = self.counters.hangs();
+        self.counters.waiting_seconds += u64::from(self.is_writing && !is_full);
+        self.counters.hangs() && !hung
+    }
+
+    /// The write under way has ended. Returns whether it has hung.
+    fn end_write(&mut self) -> bool {
+        let hung = self.counters.hangs();
+        (self.is_writing, self.counters.waiting_seconds) = (false, 0);
+        hung
+    }
+
     /// What the log has done until now. Its gauges of the worst start anew.
     pub fn report(&mut self) -> LogCounters {
         if let Some(files) = &self.files {
@@ -61,8 +80,18 @@ impl LogPort {
 }
 
 impl State {
+    /// Once a second: says so if the disk does not answer.
+    pub(super) fn look_after_log(&mut self) {
+        if self.log.count_second() {
+            tracing::error!(core = %self.here.core, "a write of the log hangs: look at the disk");
+        }
+    }
+
     /// Notes the end of a write and tells the engine.
     fn log_written(&mut self, id: u64, bytes: Vec<u8>, result: io::Result<u64>) {
+        if self.log.end_write() {
+            tracing::warn!(core = %self.here.core, "the write of the log that hung has ended");
+        }
         let counters = &mut self.log.counters;
         let result = match result {
             Ok(nanos) => {
@@ -122,6 +151,7 @@ pub async fn write_log(shared: Rc<Shared>, mut writer: LogWriter) {
                 Some(DiskOperation::Write { id, segment, segment_bytes, offset, bytes }) => {
                     let bytes = Rc::new(bytes);
                     let write = LogWrite { segment, segment_bytes, offset, bytes: bytes.clone() };
+                    shared.state.borrow_mut().log.is_writing = true;
                     shared.gate.close();
                     let result = shared.measured(writer.write(write)).await;
                     if shared.gate.end_write() {
@@ -152,5 +182,24 @@ mod tests {
     fn the_engine_is_told_of_a_disk_that_is_full_from_the_start() {
         let mut port = LogPort { files: Some(Arc::default()), ..LogPort::default() };
         assert_eq!([port.room_to_tell(2), port.room_to_tell(2)], [Some(0), None]);
+    }
+
+    #[test]
+    fn a_write_that_does_not_end_is_told_of_once_and_counts_as_hanging_until_it_does() {
+        let files = Arc::new(FileCounts::default());
+        let mut port = LogPort { files: Some(files.clone()), ..LogPort::default() };
+        let told =
+            |port: &mut LogPort, seconds| (0..seconds).filter(|_| port.count_second()).count();
+        assert_eq!(told(&mut port, 9), 0, "nothing is written");
+        for _ in 0..3 {
+            port.is_writing = true;
+            assert_eq!((told(&mut port, 4), port.end_write()), (0, false));
+        }
+        port.is_writing = true;
+        files.is_full.store(true, Ordering::Relaxed);
+        assert_eq!(told(&mut port, 9), 0, "it waits for room");
+        files.is_full.store(false, Ordering::Relaxed);
+        assert_eq!((told(&mut port, 9), port.report().hangs()), (1, true));
+        assert_eq!((port.end_write(), port.report().hangs()), (true, false));
     }
 }

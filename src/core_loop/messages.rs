@@ -232,6 +232,7 @@ impl State {
             if let Some(client) = self.clients.get_mut(id) {
                 tracing::info!("closed a client that does not take the messages it listens to");
                 client.break_off();
+                self.counters.connections_cut += 1;
                 self.pushed_bytes -= client.release_pushed_bytes();
             }
         }

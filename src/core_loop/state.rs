@@ -13,7 +13,7 @@ use shards::contract::{AdminCommand, Input, LeaderView, Now, Outputs, Role};
 use shards::engine::Core;
 use shards::ids::{Address, NodeId, ShardId};
 use shards::placement::Placement;
-use shards::reply::{Reply, Status};
+use shards::reply::{Class, Reply, Status};
 use shards::request::RequestBatch;
 use sockets::{SOCKETS_MIN, SocketRing};
 
@@ -338,6 +338,7 @@ impl State {
         self.pubsub.listeners.leave(id.0);
         if let Some(client) = self.clients.remove(id, in_flight, second) {
             self.pushed_bytes -= client.pushed_bytes();
+            self.counters.connections_cut += u64::from(client.is_owed_too_much());
             client.close(&mut self.directory, &mut self.buffers);
             self.seats.leave();
         }
@@ -378,6 +379,7 @@ impl State {
             if let Some(peer) = client.stream().peer_address() {
                 tracing::info!(%peer, "closed: it has taken no replies for a minute");
             }
+            self.counters.connections_cut += 1;
             client.break_off();
             return Flushed::Done;
         }
@@ -474,6 +476,9 @@ impl State {
                 && let Some(client) = self.clients.get(ConnectionId(token.connection))
             {
                 client.warm(token.sequence);
+            }
+            if reply.status.class() != Class::Done {
+                self.counters.count_failure(reply.status.class());
             }
             let id = ConnectionId(reply.token.connection);
             let Some(client) = self.clients.get_mut(id) else {
@@ -664,6 +669,7 @@ impl State {
     /// Once a second: looks after lines, totals and memory.
     pub fn look_after(&mut self, last: &mut NodeTotals) {
         self.look_after_lines();
+        self.look_after_log();
         let overdue = self.clients.release_overdue(self.now_second());
         if overdue > 0 {
             tracing::error!(overdue, "the engine left requests of closed connections unanswered");

@@ -25,6 +25,8 @@ use crate::net::readiness::ReadySet;
 /// Where writes are so long on average, new segments are not filled: their share of the zeroes
 /// would keep the disk for longer than the file system's note that each of them needs without.
 const LONG_WRITE_BYTES: u64 = 64 << 10;
+/// A write that takes so long hangs. Requests have run out of time by then.
+const HANGING_SECONDS: u64 = 5;
 
 /// What a core's log has done. All but the gauges only grow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,9 +49,16 @@ pub struct LogCounters {
     pub disk_full: u64,
     /// 1 once a write has failed (a gauge).
     pub failed: u64,
+    /// For how many seconds the write under way has not ended, rounded either way (a gauge).
+    pub waiting_seconds: u64,
 }
 
 impl LogCounters {
+    /// Whether the write under way takes longer than any disk that works.
+    pub fn hangs(&self) -> bool {
+        self.waiting_seconds >= HANGING_SECONDS
+    }
+
     /// Takes over what the thread beside the core counts.
     pub fn add_files(&mut self, counts: &FileCounts) {
         self.segments = counts.segments.load(Ordering::Relaxed);

@@ -409,6 +409,11 @@ impl Session {
         }
     }
 
+    /// Whether more has waited for its client than may, which ends a connection.
+    pub fn is_owed_too_much(&self) -> bool {
+        self.connection.replies.is_overflowed()
+    }
+
     /// Replies the engine owes to this session.
     #[cfg(test)]
     pub fn outstanding(&self) -> u32 {

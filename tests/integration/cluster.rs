@@ -230,6 +230,15 @@ impl Cluster {
         encrypted.or_else(|| http::get(address, path))
     }
 
+    /// The sum of a node's metrics whose lines begin with `name`, if it has any.
+    pub fn metric(&self, node: u16, name: &str) -> Option<u64> {
+        let (_, page) = self.http(node, "/metrics")?;
+        let lines = page.lines().filter(|line| line.starts_with(name));
+        lines
+            .filter_map(|line| line.rsplit(' ').next()?.parse().ok())
+            .reduce(|sum: u64, it| sum + it)
+    }
+
     /// Who all nodes have their certificates from.
     pub fn authority(&self) -> &Authority {
         self.authority.get_or_init(|| {

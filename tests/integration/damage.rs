@@ -74,13 +74,6 @@ fn work(mut connection: Resp, name: u16, stop: &AtomicBool, done: &AtomicU64) {
     }
 }
 
-fn metric(cluster: &Cluster, node: u16, name: &str) -> Option<u64> {
-    let (_, page) = http::get(cluster.socket(node, 7480), "/metrics")?;
-    let lines = page.lines().filter(|line| line.starts_with(name));
-    let values: Vec<u64> = lines.filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect();
-    (!values.is_empty()).then(|| values.iter().sum())
-}
-
 fn flip(cluster: &Cluster, node: u16, nth_byte: u64) {
     let address = cluster.socket(node, 7480);
     let body = nth_byte.to_string();
@@ -129,24 +122,24 @@ fn a_flipped_bit_in_memory_is_found_and_its_replica_rebuilt_while_clients_notice
         })
         .collect();
     for (node, what) in [(2, "a follower"), (1, "the leader")] {
-        let is_clean = metric(&cluster, node, "coracle_replicas_quarantined_total");
+        let is_clean = cluster.metric(node, "coracle_replicas_quarantined_total");
         assert_eq!(is_clean, Some(0), "nothing has happened yet");
         flip(&cluster, node, 1_000);
         let flipped = Instant::now();
         cluster.wait("the damage is found", DEADLINE, || {
-            metric(&cluster, node, "coracle_replicas_quarantined_total") == Some(1)
+            cluster.metric(node, "coracle_replicas_quarantined_total") == Some(1)
         });
         let found = flipped.elapsed();
         cluster.wait("the replica is rebuilt", DEADLINE, || {
-            metric(&cluster, node, "coracle_replicas_rebuilt_total") == Some(1)
+            cluster.metric(node, "coracle_replicas_rebuilt_total") == Some(1)
         });
         println!(
             "{what}: found {} ms after the flip, rebuilt {} ms after that",
             found.as_millis(),
             (flipped.elapsed() - found).as_millis()
         );
-        assert_eq!(metric(&cluster, node, "coracle_shards_quarantined"), Some(0));
-        assert!(metric(&cluster, node, "coracle_core_snapshots_restored_total") >= Some(1));
+        assert_eq!(cluster.metric(node, "coracle_shards_quarantined"), Some(0));
+        assert!(cluster.metric(node, "coracle_core_snapshots_restored_total") >= Some(1));
         cluster.wait_until_ready();
         let before = done.load(Ordering::Relaxed);
         while done.load(Ordering::Relaxed) < before + 1_000 {

@@ -215,9 +215,7 @@ fn a_log_with_a_flipped_bit_is_set_aside_and_filled_by_the_others() {
 fn fail_disk(cluster: &Cluster, node: u16, bytes: u64) {
     cluster.limit_files(node, bytes);
     cluster.wait("the node says that its log has failed", DEADLINE, || {
-        let has_failed =
-            |line: &str| line.starts_with("coracle_core_log_failed") && line.ends_with(" 1");
-        cluster.http(node, "/metrics").is_some_and(|(_, text)| text.lines().any(has_failed))
+        cluster.metric(node, "coracle_core_log_failed") == Some(1)
             && cluster.http(node, "/healthz").is_some_and(|(status, _)| status == 503)
     });
 }

@@ -257,3 +257,19 @@ fn a_node_is_not_ready_while_a_shard_that_it_has_no_replica_of_lacks_its_majorit
         ["shard 0 has no", "shard 4 has no"].iter().all(|reason| said.contains(reason))
     });
 }
+
+#[test]
+fn requests_that_fail_for_want_of_a_majority_are_counted_by_their_class() {
+    let mut cluster = Cluster::start(Shape { shards: 1, ..Shape::default() });
+    let mut connection = cluster.resp(1, 7400);
+    assert_eq!(connection.command("GET absent"), Value::Nil);
+    cluster.kill(2);
+    cluster.kill(3);
+    // The first may have been proposed, and the second finds no leader.
+    let errors = [(); 2].map(|()| connection.command("SET key value").error().to_owned());
+    let unknown = errors.iter().filter(|error| error.starts_with("UNKNOWN")).count() as u64;
+    let counted = |class| cluster.metric(1, &format!("coracle_core_requests_{class}_total"));
+    cluster.wait(&format!("{errors:?} are counted"), Duration::from_secs(20), || {
+        (counted("unknown"), counted("not_done")) == (Some(unknown), Some(2 - unknown))
+    });
+}

@@ -185,3 +185,17 @@ fn clients_that_had_to_wait_until_messages_were_handed_out_go_on() {
         publisher.join().expect("a publisher that was served to the end");
     }
 }
+
+#[test]
+fn a_listener_that_takes_no_messages_is_cut_off_and_counted() {
+    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() });
+    let _deaf = listeners(&cluster, &[7400]);
+    let cut = || cluster.metric(1, "coracle_core_connections_cut_total");
+    drop(listeners(&cluster, &[7400]));
+    let (mut publisher, message) = (cluster.resp(1, 7400), vec![b'm'; 512 << 10]);
+    cluster.wait("nobody listens any more", DEADLINE, || {
+        let mut publish = || publisher.call(&[b"PUBLISH", b"news", &message]).expect("a reply");
+        (0..16).any(|_| publish() == Value::Integer(0))
+    });
+    cluster.wait("it is counted, and who has left is not", DEADLINE, || cut() == Some(1));
+}
