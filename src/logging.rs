@@ -8,7 +8,9 @@
 //! core must not wait for that. Lines beyond [`LINES_MAX`] that wait are dropped. What waits when
 //! the process ends is written by [`flush`].
 
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, IsTerminal as _, Write as _};
+use std::panic::PanicHookInfo;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -47,9 +49,23 @@ pub fn init(filter: &str, format: LogFormat) {
         false => builder.try_init(),
     };
     match installed {
-        Ok(()) => *GUARD.lock().unwrap_or_else(PoisonError::into_inner) = Some(guard),
+        Ok(()) => {
+            *GUARD.lock().unwrap_or_else(PoisonError::into_inner) = Some(guard);
+            std::panic::set_hook(Box::new(tell_of_panic));
+        }
         Err(error) => tracing::debug!(error, "the log was installed before"),
     }
+}
+
+/// A panic ends the process. The usual hook would lose the lines that have led to it, and wait for
+/// ever for a reader that stands still, with the node half alive.
+fn tell_of_panic(panic: &PanicHookInfo<'_>) {
+    let thread = std::thread::current();
+    let (name, backtrace) = (thread.name().unwrap_or("without a name"), Backtrace::capture());
+    flush(Some(match backtrace.status() {
+        BacktraceStatus::Captured => format!("thread '{name}' {panic}\n{backtrace}"),
+        _ => format!("thread '{name}' {panic}"),
+    }));
 }
 
 /// Writes what waits and then `last_words`, before the process ends. The log is over then. Whoever
@@ -76,4 +92,46 @@ pub fn flush(last_words: Option<String>) {
 /// Writes a line for a human to the standard error output, which nobody may read any more.
 pub fn say(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::{Command, Stdio};
+    use std::time::Instant;
+
+    use super::*;
+
+    /// Makes the test the process that panics, behind so many lines.
+    const LINES_VARIABLE: &str = "CORACLE_TEST_LINES_BEFORE_PANIC";
+    const NAME: &str = "a_panic_is_told_behind_what_was_logged_and_waits_for_no_reader";
+
+    #[test]
+    fn a_panic_is_told_behind_what_was_logged_and_waits_for_no_reader() {
+        if let Ok(lines) = std::env::var(LINES_VARIABLE) {
+            init("info", LogFormat::Json);
+            (0..lines.parse().expect("a number")).for_each(|line: u32| tracing::info!(line));
+            drop(std::panic::catch_unwind(|| panic!("on purpose")));
+            std::process::exit(0);
+        }
+        // The second are more than a pipe takes, which is not read until the process has ended.
+        for lines in [100, 10_000] {
+            let mut child = Command::new(std::env::current_exe().expect("this program"))
+                .args([NAME, "--nocapture"])
+                .envs([(LINES_VARIABLE, &lines.to_string()[..]), ("RUST_BACKTRACE", "0")])
+                .stdout(Stdio::null())
+                .stderr(Stdio::piped())
+                .spawn()
+                .expect("a process");
+            let deadline = Instant::now() + Duration::from_secs(30);
+            while child.try_wait().expect("a child").is_none() && Instant::now() < deadline {
+                std::thread::park_timeout(Duration::from_millis(10));
+            }
+            child.kill().expect("a child");
+            let output = child.wait_with_output().expect("its end");
+            assert!(output.status.success(), "it has not ended behind {lines} lines");
+            let said = String::from_utf8_lossy(&output.stderr);
+            let is_whole = said.contains("\"line\":99") && said.ends_with("on purpose\n");
+            assert!(is_whole || lines > 100, "{said}");
+        }
+    }
 }
