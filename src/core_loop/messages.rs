@@ -232,7 +232,8 @@ impl State {
             if let Some(client) = self.clients.get_mut(id) {
                 tracing::info!("closed a client that does not take the messages it listens to");
                 client.break_off();
-                self.counters.connections_cut += 1;
+                // Otherwise it is counted when it is removed.
+                self.counters.connections_cut += u64::from(!client.is_owed_too_much());
                 self.pushed_bytes -= client.release_pushed_bytes();
             }
         }

@@ -379,7 +379,7 @@ impl State {
             if let Some(peer) = client.stream().peer_address() {
                 tracing::info!(%peer, "closed: it has taken no replies for a minute");
             }
-            self.counters.connections_cut += 1;
+            self.counters.connections_cut += u64::from(!client.is_owed_too_much());
             client.break_off();
             return Flushed::Done;
         }

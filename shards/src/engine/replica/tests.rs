@@ -342,6 +342,24 @@ fn a_leader_tells_of_a_wall_clock_that_is_far_from_its_shard_and_again_where_tha
 }
 
 #[test]
+fn a_leader_that_was_down_for_long_does_not_take_that_for_a_wrong_clock() {
+    let formation = Formation { epoch: 1, members: vec![id(1)] };
+    let (stamp, later) = (Millis(1_000_000), Now { wall: Millis(2_000_000), ..now() });
+    let mut replica = Replica::found(&config(), later, ShardId(0), id(1), formation);
+    replica.store.begin_entry(crate::store::Opening::at(stamp));
+    replica.clock = crate::store::ShardClock::after_gap(stamp, later);
+    let mut journal = Journal::new(&config(), &Recovered::default());
+    with_courier(|courier| {
+        for _ in 0..2 {
+            replica.tick(later, &[], courier);
+            replica.end_turn(later, &mut journal, courier);
+        }
+        let is_warning = |event: &_| matches!(event, crate::contract::Event::ClocksDiffer { .. });
+        assert!(replica.leads() && !courier.events.iter().any(is_warning), "{:?}", courier.events);
+    });
+}
+
+#[test]
 fn nothing_is_kept_of_entries_that_raft_does_not_look_at() {
     for msg_type in [
         MessageType::MsgAppendResponse,

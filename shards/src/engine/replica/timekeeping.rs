@@ -156,6 +156,10 @@ impl Replica {
     /// Says so where the wall clock is far from the `running` time, and again where that doubles.
     /// Which of them is right, only a human knows.
     pub(super) fn compare_clocks(&mut self, running: Millis, now: Now, courier: &mut Courier<'_>) {
+        // Until it has taken office, its clock lacks the time that it was down.
+        if self.led_term != Some(Term(self.raw.raft.term)) {
+            return;
+        }
         let (apart_ms, told_ms) = (running.0.abs_diff(now.wall.0), self.timekeeping.told_apart_ms);
         if apart_ms < APART_MS_MIN / 2 {
             self.timekeeping.told_apart_ms = 0;
