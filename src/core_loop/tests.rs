@@ -4,6 +4,7 @@ mod breaks;
 mod corks;
 mod crowds;
 mod handshakes;
+mod hanging_disk;
 mod links;
 mod messages;
 mod overload;

@@ -167,6 +167,7 @@ impl Slot {
 
 /// Parts that a connection in use keeps room for: more than pipelines of usual commands have.
 const PARTS_KEPT: usize = 4 << 10;
+
 /// The shard for which calls to all cores count, since they have none.
 pub const CALLED: ShardId = ShardId(0);
 

@@ -192,8 +192,7 @@ const SLOW_MS: std::ops::RangeInclusive<u64> = 20..=500;
 
 /// A metric of the one core of node 3; zero if it does not say.
 fn metric(cluster: &Cluster, name: &str) -> u64 {
-    let (_, metrics) = cluster.http(3, "/metrics").unwrap_or_default();
-    metrics.lines().find(|line| line.starts_with(name)).map_or(0, last_number)
+    cluster.metric(3, name).unwrap_or(0)
 }
 
 /// The last column of `coracle cores` for it.

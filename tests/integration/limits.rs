@@ -4,7 +4,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::cluster::{Cluster, Shape};
-use crate::http;
 use crate::wire::{Resp, Value};
 
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -18,12 +17,7 @@ fn parameter(connection: &mut Resp, name: &str) -> String {
 
 /// The bytes that all replicas of a node hold, and those that they may hold.
 fn held(cluster: &Cluster, node: u16) -> (u64, u64) {
-    let page = http::get(cluster.socket(node, 7480), "/metrics").map(|(_, body)| body);
-    let page = page.unwrap_or_default();
-    let sum = |name: &str| {
-        let lines = page.lines().filter(|line| line.starts_with(name));
-        lines.filter_map(|line| line.split(' ').next_back()?.parse::<u64>().ok()).sum()
-    };
+    let sum = |name| cluster.metric(node, name).unwrap_or(0);
     (sum("coracle_shard_bytes{"), sum("coracle_shard_limit_bytes{"))
 }
 

@@ -1,7 +1,7 @@
 //! The end of the indexes that versions have room for, which a busy shard reaches after years.
 //!
 //! Writes are refused from there on, and only a recovery helps. So it is announced long before:
-//! whenever what is left has halved, and once behind each start.
+//! whenever what is left has halved, and from the first time on also behind each start.
 
 use super::super::Courier;
 use super::Replica;

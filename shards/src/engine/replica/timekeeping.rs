@@ -12,6 +12,8 @@
 //!
 //! A vote that tells nothing, as those of older builds, rules the second out. Neither can set a
 //! clock back, and both happen before a leader stamps its first entry.
+//!
+//! From then on a leader only says so where its wall clock is far from that time.
 
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{ProgressState, StateRole};
