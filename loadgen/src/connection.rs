@@ -28,6 +28,8 @@ use crate::workload::{Kind, Workload};
 pub const UNSENT_BYTES_MAX: usize = 1 << 20;
 /// What is reserved for a request that is not sent yet. With longer ones rates are lower.
 const SHORT_REQUEST_BYTES: usize = 128;
+/// So many of those clog a connection. The last one goes beyond the limit.
+pub const UNSENT_SHORT_REQUESTS_MAX: usize = UNSENT_BYTES_MAX / SHORT_REQUEST_BYTES + 1;
 
 /// What a request in flight is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -206,8 +208,7 @@ impl<W: Wire> Connection<W> {
     pub fn reserve(&mut self, requests: usize) {
         self.wire.reserve(requests);
         let length = self.output.len();
-        // The request that clogs it goes beyond the limit.
-        let bytes = requests.min(UNSENT_BYTES_MAX / SHORT_REQUEST_BYTES + 1) * SHORT_REQUEST_BYTES;
+        let bytes = requests.min(UNSENT_SHORT_REQUESTS_MAX) * SHORT_REQUEST_BYTES;
         self.output.resize(length + bytes, u8::MAX);
         std::hint::black_box(&mut self.output).truncate(length);
     }

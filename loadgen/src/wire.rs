@@ -15,6 +15,9 @@ use crate::connection::{Broken, Flight, Purpose, touch};
 use crate::options::Options;
 use crate::workload::{Kind, Workload};
 
+/// Bytes that are copied behind the beginning of a reply whose length is not known yet, at least.
+const COMPLETING_BYTES_MIN: usize = 128;
+
 /// How a connection speaks, and its requests in flight.
 pub trait Wire {
     /// Whether bytes that were received can have others to send as their consequence.
@@ -202,24 +205,34 @@ impl Wire for InOrder {
 
     fn answers(
         &mut self,
-        received: &[u8],
+        mut received: &[u8],
         now_ns: u64,
         progress_ns: &mut u64,
         mut take: impl FnMut(Flight, Answer<'_>),
     ) -> Result<(), Broken> {
-        if self.input.is_empty() {
-            let used = self.parse(received, now_ns, progress_ns, &mut take)?;
-            self.input.extend_from_slice(received.get(used..).unwrap_or_default());
-            return Ok(());
+        // Only a reply that has begun is copied. With all that comes behind it, each connection
+        // would come to keep a buffer as large as the thread's.
+        while !self.input.is_empty() {
+            let kept = self.input.len();
+            let wanted = self.needed.saturating_sub(kept).max(kept).max(COMPLETING_BYTES_MIN);
+            let (more, rest) = received.split_at(wanted.min(received.len()));
+            self.input.extend_from_slice(more);
+            if more.is_empty() || self.input.len() < self.needed {
+                return Ok(());
+            }
+            let mut input = std::mem::take(&mut self.input);
+            let used = self.parse(&input, now_ns, progress_ns, &mut take)?;
+            if let Some(beyond) = used.checked_sub(kept) {
+                input.clear();
+                received = &received[beyond..];
+            } else {
+                input.drain(..used);
+                received = rest;
+            }
+            self.input = input;
         }
-        self.input.extend_from_slice(received);
-        if self.input.len() < self.needed {
-            return Ok(());
-        }
-        let mut input = std::mem::take(&mut self.input);
-        let used = self.parse(&input, now_ns, progress_ns, &mut take)?;
-        input.drain(..used);
-        self.input = input;
+        let used = self.parse(received, now_ns, progress_ns, &mut take)?;
+        self.input.extend_from_slice(received.get(used..).unwrap_or_default());
         Ok(())
     }
 }
@@ -329,5 +342,35 @@ mod tests {
         let data = b"\0me\0secret";
         assert_eq!(commands[0], Command::SaslAuth { mechanism: b"PLAIN", data });
         assert!(matches!(commands[1..], [Command::Hello { agent: b"", .. }]) && in_flight == 2);
+    }
+
+    #[test]
+    fn replies_may_be_cut_anywhere_and_only_one_that_has_begun_is_kept() {
+        let replies = |number: usize| match number % 4 {
+            0 => format!("$300\r\n{number:0300}\r\n"),
+            1 => format!("-ERR {number:0400}\r\n"),
+            2 => "+OK\r\n".to_owned(),
+            _ => "$-1\r\n".to_owned(),
+        };
+        let stream: String = (0..200).map(replies).collect();
+        let address: Address = "127.0.0.1:1".parse().expect("an address");
+        let options = Options::new(vec![address.clone()], Mode::Resp);
+        let read = |piece_bytes: usize| {
+            let (mut wire, mut answers) = (InOrder::new(&options, &address), Vec::new());
+            (0..200).for_each(|key| wire.track(Flight::new(0, key, Purpose::Greeting)));
+            for piece in stream.as_bytes().chunks(piece_bytes) {
+                let take = |flight: Flight, answer: Answer<'_>| {
+                    answers.push(format!("{} {answer:?}", flight.key));
+                };
+                wire.answers(piece, 0, &mut 0, take).expect("replies");
+            }
+            assert!(wire.input.is_empty() && wire.input.capacity() <= 2_048, "{piece_bytes}");
+            answers
+        };
+        let whole = read(stream.len());
+        assert_eq!(whole.len(), 200);
+        for piece_bytes in (1..800).chain([5_000, 20_000]) {
+            assert_eq!(read(piece_bytes), whole, "in pieces of {piece_bytes}");
+        }
     }
 }

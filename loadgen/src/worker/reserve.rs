@@ -9,12 +9,15 @@
 
 use super::Worker;
 use super::routes::PARKED_MAX;
-use crate::connection::touch;
+use crate::connection::{UNSENT_SHORT_REQUESTS_MAX, touch};
 use crate::options::{Options, Pacing};
 use crate::wire::Wire;
 
 /// No thread starts more requests in a second.
-const THREAD_RATE_MAX: f64 = 8e6;
+const THREAD_RATE_MAX: f64 = 4e6;
+/// There is room for what is due in so many seconds. Servers need about one to tell an overload
+/// from a burst, and all queues outgrow their room at nearly the same time.
+const RESERVED_SECONDS: f64 = 2.0;
 
 /// For how many requests of a thread there is room.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,13 +29,16 @@ struct Reserve {
 }
 
 impl Reserve {
-    /// For all that is due in a second at the highest rate, as far as it can wait anywhere.
+    /// For all that is due in [`RESERVED_SECONDS`] at the highest rate, wherever it may wait.
     fn of(options: &Options, connections: usize) -> Reserve {
         let Pacing::Open { shape, .. } = &options.pacing else { return Reserve::default() };
         let rate = shape.stages().iter().map(|stage| stage.rate).fold(0.0, f64::max);
-        let due = (rate / f64::from(options.threads)).min(THREAD_RATE_MAX) as usize;
+        let thread_rate = (rate / f64::from(options.threads)).min(THREAD_RATE_MAX);
+        let due = (thread_rate * RESERVED_SECONDS) as usize;
         let in_flight = (due / connections.max(1)).min(options.pipeline() as usize);
-        Reserve { in_flight, parked: (due - in_flight * connections).min(PARKED_MAX) }
+        // With more, a connection whose server does not read may be clogged before it is full.
+        let surely_taken = in_flight.min(UNSENT_SHORT_REQUESTS_MAX) * connections;
+        Reserve { in_flight, parked: (due - surely_taken).min(PARKED_MAX) }
     }
 }
 
@@ -73,12 +79,18 @@ mod tests {
     }
 
     #[test]
-    fn there_is_room_for_a_second_of_the_highest_rate_and_no_more_than_can_wait() {
-        assert_eq!(reserve(&[10.0, 20_000.0, 10.0], 65_536, 10), (1_000, 0));
-        assert_eq!(reserve(&[20_000.0], 64, 10), (64, 9_360));
-        assert_eq!(reserve(&[2_000.0], 65_536, 10_000), (0, 1_000));
+    fn there_is_room_for_two_seconds_of_the_highest_rate_and_no_more_than_can_wait() {
+        assert_eq!(reserve(&[10.0, 20_000.0, 10.0], 65_536, 10), (2_000, 0));
+        assert_eq!(reserve(&[20_000.0], 64, 10), (64, 19_360));
+        assert_eq!(reserve(&[2_000.0], 65_536, 10_000), (0, 2_000));
         assert_eq!(reserve(&[1e9], 64, 10), (64, PARKED_MAX));
-        assert_eq!(reserve(&[1e9], u32::MAX, 1), (THREAD_RATE_MAX as usize, 0));
+        assert_eq!(reserve(&[1e9], u32::MAX, 1), (8_000_000, PARKED_MAX));
         assert_eq!(Reserve::of(&Options::new(Vec::new(), Mode::Resp), 10), Reserve::default());
+    }
+
+    #[test]
+    fn there_is_room_for_what_is_parked_before_clogged_connections() {
+        let parked = 200_000 - 10 * UNSENT_SHORT_REQUESTS_MAX;
+        assert_eq!(reserve(&[200_000.0], 65_536, 10), (20_000, parked));
     }
 }
