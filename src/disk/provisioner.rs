@@ -1,7 +1,7 @@
 //! The thread beside a core that makes its segments and takes them back.
 //!
 //! The core asks for a segment by number, always for the one after the one it has, and gets it
-//! when it is ready to be written, open. Two requests can wait at a time, and as many releases as
+//! when it is ready to be written, open. One request waits at a time, and as many releases as
 //! fit their queue; a release that finds no room is taken up by the next one, since each names the
 //! first segment that is kept.
 //!
@@ -35,15 +35,7 @@ enum Request {
 }
 
 /// A segment that is ready, or why it never will be.
-#[derive(Debug)]
-pub struct Provided {
-    /// Its number.
-    pub number: u64,
-    /// Its length in bytes.
-    pub bytes: u64,
-    /// The segment itself.
-    pub result: io::Result<SegmentFile>,
-}
+type Provided = io::Result<SegmentFile>;
 
 /// What others may know of a core's files. Written by the thread alone, now and then.
 #[derive(Debug, Default)]
@@ -112,10 +104,10 @@ impl Provisioner {
     /// The next segment that is ready.
     ///
     /// # Errors
-    /// If the thread is gone.
-    pub async fn next(&self) -> io::Result<Provided> {
+    /// If it cannot be made, or the thread is gone.
+    pub async fn next(&self) -> io::Result<SegmentFile> {
         let gone = |_| io::Error::other("the thread that makes segments has ended");
-        self.provided.recv_async().await.map_err(gone)
+        self.provided.recv_async().await.map_err(gone)?
     }
 
     /// What others may know.
@@ -187,7 +179,7 @@ impl Work {
             }
             self.wanted.pop_front();
             // The core has gone, or has as many answers waiting as it may ask for.
-            let _ = self.outgoing.try_send(Provided { number, bytes, result });
+            let _ = self.outgoing.try_send(result);
         }
     }
 

@@ -26,6 +26,7 @@ use super::segments::{self, Blocks, SegmentFiles, is_full};
 use super::writer::{LogWrite, LogWriter};
 use crate::net::readiness::ReadySet;
 use crate::net::runtime::{ExecutorSettings, start_executor};
+use crate::net::timers::with_deadline;
 
 const BYTES: u64 = 64 << 10;
 const BLOCK: u64 = shards::wal::BLOCK_BYTES as u64;
@@ -245,6 +246,18 @@ fn spares_give_their_room_to_a_segment_that_is_longer() {
         assert_eq!(files.spares(), 1);
         let refused = files.provide(5, 2 * BYTES, Blocks::Reserved);
         assert!(refused.is_err_and(|error| is_full(&error)));
+    });
+}
+
+#[test]
+fn the_segment_that_was_made_ahead_gives_its_room_to_a_longer_one_in_its_place() {
+    on_a_small_disk(3 * BYTES, |directory| {
+        with_writer(directory, async |mut writer| {
+            let bytes = [1; BLOCK as usize];
+            writer.write(block(1, 0, &bytes)).await.expect("a write");
+            let long = LogWrite { segment_bytes: 2 * BYTES, ..block(2, 0, &bytes) };
+            with_deadline(DEADLINE, writer.write(long)).await.expect("room").expect("a write");
+        });
     });
 }
 

@@ -5,7 +5,6 @@
 //! else does. Failure is final, because what a disk holds after a failed write is unknown: the same
 //! pages could be reported clean by a second sync.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::rc::Rc;
@@ -78,8 +77,6 @@ pub struct LogWriter {
     /// Length of a segment unless said otherwise, in bytes.
     segment_bytes: u64,
     current: Option<(u64, SegmentFile)>,
-    /// Segments that are ready and were not needed yet, by number and length.
-    ready: BTreeMap<(u64, u64), SegmentFile>,
     /// The segment asked for ahead of need.
     ahead: Option<u64>,
     /// How many writes went to the current segment.
@@ -118,7 +115,6 @@ impl LogWriter {
             outside: Outside::new(set)?,
             segment_bytes,
             current: None,
-            ready: BTreeMap::new(),
             ahead: None,
             writes: 0,
         })
@@ -173,21 +169,28 @@ impl LogWriter {
             writes if self.segment_bytes / writes < LONG_WRITE_BYTES => Blocks::Filled,
             _ => Blocks::Reserved,
         };
-        // What was asked for ahead is of the usual length.
-        if self.ahead != Some(number) || bytes != self.segment_bytes {
-            self.provisioner.ask_for(number, bytes, blocks)?;
-        }
-        let file = loop {
-            if let Some(file) = self.ready.remove(&(number, bytes)) {
-                break file;
-            }
-            let provided = self.outside.wait_for(self.provisioner.next()).await?;
-            self.ready.insert((provided.number, provided.bytes), provided.result?);
+        let ahead = match self.ahead.take() {
+            Some(ahead) => Some((ahead, self.next_provided().await?)),
+            None => None,
         };
-        self.ready.retain(|&(ready, _), _| ready > number);
+        // That is of the usual length. One that will not do is closed before it is removed: an open
+        // file would keep its room from the one in its place, and the core would have to free it.
+        let ahead = ahead.filter(|(ahead, _)| *ahead == number && bytes == self.segment_bytes);
+        let file = match ahead {
+            Some((_, file)) => file,
+            None => {
+                self.provisioner.ask_for(number, bytes, blocks)?;
+                self.next_provided().await?
+            }
+        };
         self.current = Some((number, file));
         self.provisioner.ask_for(number + 1, self.segment_bytes, blocks)?;
         self.ahead = Some(number + 1);
         Ok(())
+    }
+
+    /// The segment that was asked for last. Only one is at a time.
+    async fn next_provided(&mut self) -> io::Result<SegmentFile> {
+        self.outside.wait_for(self.provisioner.next()).await
     }
 }
