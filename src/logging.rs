@@ -5,16 +5,16 @@
 //! logs. An error means that a human must look, a warning that one may want to.
 //!
 //! A thread of its own writes the lines, since whoever reads them may be slow or stand still, and a
-//! core must not wait for that. Lines beyond [`LINES_MAX`] that wait are dropped. What waits when
-//! the process ends is written by [`flush`].
+//! core must not wait for that. Lines beyond [`LINES_MAX`] that wait are dropped, and counted. What
+//! waits when the process ends is written by [`flush`].
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, IsTerminal as _, Write as _};
 use std::panic::PanicHookInfo;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
+use tracing_appender::non_blocking::{ErrorCounter, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::SubscriberBuilder;
 
@@ -27,6 +27,7 @@ const FLUSH_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Whose end has the waiting lines written.
 static GUARD: Mutex<Option<WorkerGuard>> = Mutex::new(None);
+static DROPPED: OnceLock<ErrorCounter> = OnceLock::new();
 
 /// Installs the log for the rest of the process. `filter` was checked with the configuration;
 /// the second call in one process changes nothing.
@@ -40,6 +41,7 @@ pub fn init(filter: &str, format: LogFormat) {
         .buffered_lines_limit(LINES_MAX)
         .thread_name("log")
         .finish(io::stderr());
+    DROPPED.get_or_init(|| lines.error_counter());
     let builder = SubscriberBuilder::default()
         .with_env_filter(EnvFilter::new(filter))
         .with_writer(lines)
@@ -55,6 +57,11 @@ pub fn init(filter: &str, format: LogFormat) {
         }
         Err(error) => tracing::debug!(error, "the log was installed before"),
     }
+}
+
+/// How many lines were dropped so far. The log itself cannot say so while nobody reads it.
+pub fn dropped_lines() -> usize {
+    DROPPED.get().map_or(0, ErrorCounter::dropped_lines)
 }
 
 /// A panic ends the process. The usual hook would lose the lines that have led to it, and wait for
@@ -109,12 +116,15 @@ mod tests {
     fn a_panic_is_told_behind_what_was_logged_and_waits_for_no_reader() {
         if let Ok(lines) = std::env::var(LINES_VARIABLE) {
             init("info", LogFormat::Json);
-            (0..lines.parse().expect("a number")).for_each(|line: u32| tracing::info!(line));
+            let lines: usize = lines.parse().expect("a number");
+            (0..lines).for_each(|line| tracing::info!(line));
+            assert_eq!(dropped_lines() > 0, lines > LINES_MAX);
             drop(std::panic::catch_unwind(|| panic!("on purpose")));
             std::process::exit(0);
         }
         // The second are more than a pipe takes, which is not read until the process has ended.
-        for lines in [100, 10_000] {
+        // Of the third some are dropped.
+        for lines in [100, 10_000, 3 * LINES_MAX] {
             let mut child = Command::new(std::env::current_exe().expect("this program"))
                 .args([NAME, "--nocapture"])
                 .envs([(LINES_VARIABLE, &lines.to_string()[..]), ("RUST_BACKTRACE", "0")])

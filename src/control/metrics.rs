@@ -13,7 +13,7 @@ use shards::ids::CoreIndex;
 use super::collector::{Collector, NodeReport, Worst};
 use super::messages::{CoreCounters, CoreReport};
 use crate::durations::Durations;
-use crate::process;
+use crate::{logging, process};
 
 /// Whether a metric only grows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -249,6 +249,9 @@ fn write_node(
         write_head(page, name, Kind::Gauge, "End of the certificate, seconds since the epoch.")?;
         writeln!(page, "{name} {unix_s}")?;
     }
+    let name = "coracle_dropped_log_lines_total";
+    write_head(page, name, Kind::Counter, "Log lines that their reader was too slow for.")?;
+    writeln!(page, "{name} {}", logging::dropped_lines())?;
     if let Some(bytes) = process::resident_bytes() {
         let name = "process_resident_memory_bytes";
         write_head(page, name, Kind::Gauge, "Resident memory of the process.")?;
