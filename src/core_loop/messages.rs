@@ -50,7 +50,7 @@ pub const SENDS_MAX: usize = if cfg!(test) { 8 } else { 1_024 };
 /// Steps between two looks at the clock.
 const STEPS_MAX: u32 = 32;
 /// How long messages wait for clients that take none.
-const PATIENCE: Duration = Duration::from_secs(1);
+pub(super) const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Messages that were handed out, and that nobody was asked to send yet.
 #[derive(Debug, Default)]

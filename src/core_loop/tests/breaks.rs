@@ -34,8 +34,11 @@ fn who_is_given_up_with_a_write_under_way_gets_no_goodbye() {
             shared.read_client(id);
             !shared.state.borrow().batch.is_empty()
         });
-        shared.state.borrow_mut().flush_client_rest(id, false);
+        let state = &mut *shared.state.borrow_mut();
+        state.flush_client_rest(id, false);
         expect_reset(&mut far);
+        state.remove_client(id);
+        assert_eq!(state.counters.connections_cut, 1);
     });
 }
 

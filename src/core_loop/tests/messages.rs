@@ -8,10 +8,12 @@ use shards::ids::{Address, CoreIndex, NodeId};
 
 use super::{Plan, open_by_hand, wait_until};
 use crate::core_loop::client::{Next, serve_client};
+use crate::core_loop::messages::PATIENCE;
 use crate::core_loop::state::State;
 use crate::core_loop::turn::FollowUps;
 use crate::net::runtime::{on_an_executor, spawn, yield_now};
 use crate::net::stream::{Stream, socket_pair};
+use crate::pubsub::bundle::Bundle;
 use crate::pubsub::duties::Duty;
 use crate::pubsub::exchange::PROGRESS_INTERVAL;
 use crate::pubsub::listeners::Topic;
@@ -50,6 +52,37 @@ fn a_core_says_that_it_goes_on_and_answers_unless_the_link_has_broken_meanwhile(
             assert!(state.pubsub.duties.is_empty());
         });
     }
+}
+
+#[test]
+fn a_core_that_stays_without_room_for_messages_cuts_off_who_takes_none_and_counts_each_once() {
+    on_an_executor(|| async {
+        let shared = Plan { nodes: 2, ..Plan::single() }.assemble().shared;
+        let clients = [1, 1_000].map(|bytes| (bytes, open_by_hand(&shared)));
+        for (number, (_, (id, far))) in (1..).zip(&clients) {
+            { far }.write_all(b"SUBSCRIBE c\r\n").expect("sent");
+            wait_until("it listens", || {
+                shared.read_client(*id);
+                shared.state.borrow().session_counters.commands == number
+            });
+        }
+        let state = &mut *shared.state.borrow_mut();
+        let mut owed = Vec::new();
+        for (bytes, (id, _)) in &clients {
+            let mut bundle = Bundle::new(message(false, b"c", &vec![b'x'; *bytes]));
+            let client = state.clients.get_mut(*id).expect("open");
+            owed.push(client.push(&mut bundle, &mut state.buffers));
+        }
+        let round = Round { number: 7, calls: vec![message(false, b"channel", b"")] };
+        state.pubsub.duties.push_back(Duty::new(OTHER, round));
+        state.pushed_bytes = usize::MAX;
+        notes_sent(state, 2);
+        assert_eq!(state.counters.connections_cut, 0, "they have a second");
+        notes_sent(state, 2 * PATIENCE.as_nanos() as u64 / PROGRESS_INTERVAL.0);
+        assert_eq!(state.pushed_bytes, usize::MAX - owed.iter().sum::<usize>());
+        clients.iter().for_each(|(_, (id, _))| state.remove_client(*id));
+        assert_eq!(state.counters.connections_cut, 2);
+    });
 }
 
 #[test]
