@@ -877,8 +877,8 @@ impl Store {
         count
     }
 
-    /// Makes room until so many bytes are left. What was just written stays: it fits into the
-    /// limit alone, unless that was lowered.
+    /// Makes room until so many bytes are left. What was just written stays if it is the last:
+    /// it fits into the limit alone, unless that was lowered.
     fn make_room(&mut self, bytes_max: u64, written: Address) {
         while self.bytes > bytes_max && self.has_others(written) {
             self.evict_one(written);
@@ -897,7 +897,7 @@ impl Store {
     }
 
     /// Removes one entry of those there are: a due one if there is any, else the one that the
-    /// policy names, which is not the one that was just written.
+    /// policy names. That is the one just written only where a movement has used another behind it.
     fn evict_one(&mut self, written: Address) {
         if self.expire_due(1) == 0 {
             let (policy, mut queue) = self.policy_and_queue();
