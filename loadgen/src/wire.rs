@@ -210,8 +210,8 @@ impl Wire for InOrder {
         progress_ns: &mut u64,
         mut take: impl FnMut(Flight, Answer<'_>),
     ) -> Result<(), Broken> {
-        // Only a reply that has begun is copied. With all that comes behind it, each connection
-        // would come to keep a buffer as large as the thread's.
+        // A reply that has begun is copied with little more than completes it. With all that comes
+        // behind it, each connection would come to keep a buffer as large as the thread's.
         while !self.input.is_empty() {
             let kept = self.input.len();
             let wanted = self.needed.saturating_sub(kept).max(kept).max(COMPLETING_BYTES_MIN);
@@ -349,7 +349,7 @@ mod tests {
         let replies = |number: usize| match number % 4 {
             0 => format!("$300\r\n{number:0300}\r\n"),
             1 => format!("-ERR {number:0400}\r\n"),
-            2 => "+OK\r\n".to_owned(),
+            2 => ">2\r\n+pushed\r\n:7\r\n+OK\r\n".to_owned(),
             _ => "$-1\r\n".to_owned(),
         };
         let stream: String = (0..200).map(replies).collect();

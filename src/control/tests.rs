@@ -581,6 +581,7 @@ fn metrics_are_well_formed_and_each_name_has_one_meaning() {
         }
     }
     for line in [
+        "coracle_dropped_log_lines_total 0",
         "coracle_core_commands_total{core=\"1\"} 11",
         "coracle_core_turn_worst_nanoseconds{core=\"0\"} 5000",
         "coracle_core_log_write_worst_nanoseconds{core=\"0\"} 0",
