@@ -224,7 +224,7 @@ fn warn_of_small_memory(memory_bytes: u64) {
 }
 
 fn warn_of_small_disk(logs: &NodeLogs, config: &NodeConfig, memory_bytes: u64) {
-    let directories: Vec<_> = logs.cores.iter().map(|core| core.directory.as_path()).collect();
+    let directories: Vec<_> = logs.cores.iter().map(|core| core.files.directory()).collect();
     let shards = config.placement().replicas_per_node_max();
     if let Some(Shortfall { room_bytes, needed_bytes }) =
         room::shortfall(&directories, shards, memory_bytes, config.segment_bytes)

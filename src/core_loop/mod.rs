@@ -255,10 +255,10 @@ fn assemble_engine(
     log: Option<CoreLog>,
     sockets: &Rc<ReadySet>,
 ) -> io::Result<(Core, Option<LogWriter>)> {
-    let Some(CoreLog { directory, identity, recovered }) = log else {
+    let Some(CoreLog { files, identity, recovered }) = log else {
         return Ok((Core::new(config), None));
     };
-    let writer = LogWriter::start(config.core, &directory, config.segment_bytes, sockets)?;
+    let writer = LogWriter::start(config.core, files, sockets)?;
     let config = CoreConfig { log: identity, ..config };
     Ok((Core::resume(config, clock::now(), recovered), Some(writer)))
 }

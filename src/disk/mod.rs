@@ -24,7 +24,7 @@ pub mod provisioner;
 pub mod recovery;
 pub mod ring;
 pub mod room;
-mod segments;
+pub mod segments;
 pub mod writer;
 
 use std::fs::File;

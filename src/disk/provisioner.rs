@@ -11,7 +11,6 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
@@ -64,12 +63,11 @@ pub struct Provisioner {
 }
 
 impl Provisioner {
-    /// Starts the thread of `core` over the files in `directory`, which exists.
+    /// Starts the thread of `core`, which takes over its files.
     ///
     /// # Errors
-    /// If the directory cannot be read, or the thread cannot be started.
-    pub fn start(core: CoreIndex, directory: &Path, segment_bytes: u64) -> io::Result<Self> {
-        let files = SegmentFiles::open(directory, segment_bytes)?;
+    /// If the thread cannot be started.
+    pub fn start(core: CoreIndex, files: SegmentFiles) -> io::Result<Self> {
         let counts = Arc::new(FileCounts::default());
         let (requests, incoming) = flume::bounded(REQUESTS_MAX);
         let (outgoing, provided) = flume::bounded(REQUESTS_MAX);

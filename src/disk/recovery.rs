@@ -66,8 +66,8 @@ pub enum RecoveryError {
 /// What a core goes on with.
 #[derive(Debug)]
 pub struct CoreLog {
-    /// Where its log is.
-    pub directory: PathBuf,
+    /// The files of its log, tidied: a core that says it serves has no file work ahead of it.
+    pub files: SegmentFiles,
     /// Whose it is.
     pub identity: LogIdentity,
     /// What it held.
@@ -124,12 +124,13 @@ pub fn recover(data: &DataDirectory, engine: &CoreConfig) -> Result<NodeLogs, Re
         let (found, log_bytes) = read_layout(data, &layout, engine)?;
         data.remove_layouts_before(&layout)?;
         if layout.cores == engine.cores && is_at_home(&found, engine) {
-            let cores = found.into_iter().zip(0..).map(|(recovered, core)| CoreLog {
-                directory: layout.core(core),
-                identity: identity(engine, &layout, core),
-                recovered,
+            let cores = found.into_iter().zip(0..).map(|(recovered, core)| {
+                let directory = layout.core(core);
+                let files = SegmentFiles::open(&directory, engine.segment_bytes)
+                    .map_err(data.failed(&directory))?;
+                Ok(CoreLog { files, identity: identity(engine, &layout, core), recovered })
             });
-            return Ok(NodeLogs { cores: cores.collect(), log_bytes });
+            return Ok(NodeLogs { cores: cores.collect::<Result<_, RecoveryError>>()?, log_bytes });
         }
         layout = move_layout(data, &layout, engine, found)?;
     }

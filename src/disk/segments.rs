@@ -132,6 +132,16 @@ impl SegmentFiles {
         Ok(files)
     }
 
+    /// Where the files are.
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// Length of a segment unless said otherwise, in bytes.
+    pub fn segment_bytes(&self) -> u64 {
+        self.segment_bytes
+    }
+
     /// Makes the segment `number` ready to be written, with `bytes` bytes, unless it is, and
     /// returns its path. An existing file of another length is replaced. `blocks` counts only where
     /// there is no spare.

@@ -37,10 +37,10 @@ fn with_writer<T: Send + 'static>(
     directory: &Path,
     main: impl AsyncFnOnce(LogWriter) -> T + Send + 'static,
 ) -> T {
-    let directory = directory.to_owned();
+    let files = SegmentFiles::open(directory, BYTES).expect("a directory");
     let settings = ExecutorSettings { name: "disk-test".into(), cpu: None };
     let executor = start_executor(&settings, move || async move {
-        let writer = LogWriter::start(CoreIndex(0), &directory, BYTES, &ReadySet::attended());
+        let writer = LogWriter::start(CoreIndex(0), files, &ReadySet::attended());
         main(writer.expect("a writer")).await
     });
     executor.expect("an executor").join().expect("it ends")

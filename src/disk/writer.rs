@@ -6,7 +6,6 @@
 //! pages could be reported clean by a second sync.
 
 use std::io;
-use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,7 +16,7 @@ use shards::ids::CoreIndex;
 use super::file::SegmentFile;
 use super::provisioner::{FileCounts, Provisioner};
 use super::ring::DiskRing;
-use super::segments::Blocks;
+use super::segments::{Blocks, SegmentFiles};
 use crate::net::outside::Outside;
 use crate::net::readiness::ReadySet;
 
@@ -97,18 +96,13 @@ pub struct LogWrite {
 }
 
 impl LogWriter {
-    /// A writer over `directory`, which exists. The ends of writes are waited for in `set`.
+    /// A writer over `files`. The ends of writes are waited for in `set`.
     ///
     /// # Errors
-    /// If the directory cannot be read, the thread beside the core cannot be started, or the kernel
-    /// gives no ring.
-    pub fn start(
-        core: CoreIndex,
-        directory: &Path,
-        segment_bytes: u64,
-        set: &Rc<ReadySet>,
-    ) -> io::Result<Self> {
-        let provisioner = Provisioner::start(core, directory, segment_bytes)?;
+    /// If the thread beside the core cannot be started, or the kernel gives no ring.
+    pub fn start(core: CoreIndex, files: SegmentFiles, set: &Rc<ReadySet>) -> io::Result<Self> {
+        let segment_bytes = files.segment_bytes();
+        let provisioner = Provisioner::start(core, files)?;
         Ok(LogWriter {
             ring: DiskRing::new(set)?,
             provisioner,

@@ -285,6 +285,19 @@ fn a_data_directory_has_one_owner_and_one_cluster() {
 }
 
 #[test]
+fn a_node_that_cannot_tidy_its_log_says_so_and_never_that_it_serves() {
+    let mut cluster = Cluster::start(Shape { nodes: 1, ..shape() });
+    cluster.kill(1);
+    let segment = segments(&cluster.data_path(1)).pop().expect("a segment");
+    std::fs::create_dir(segment.with_file_name("spare-0000000099")).expect("a directory");
+    let mut command = cluster.command(1);
+    let output = command.stderr(std::process::Stdio::piped()).output().expect("the binary runs");
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(2), "{said}");
+    assert!(said.contains("cannot be used") && !said.contains("serving"), "{said}");
+}
+
+#[test]
 fn a_node_that_nobody_talks_to_writes_its_log() {
     let cluster = Cluster::start(Shape { nodes: 1, ..shape() });
     // Index 1 is the formation. The next is each leader's first entry, and nothing but time makes

@@ -10,6 +10,7 @@ use shards::wal::BLOCK_BYTES;
 
 use super::Plan;
 use crate::core_loop::log::write_log;
+use crate::disk::segments::SegmentFiles;
 use crate::disk::writer::LogWriter;
 use crate::net::runtime::on_an_executor;
 
@@ -18,8 +19,8 @@ fn a_core_reports_a_write_that_has_not_ended_for_five_seconds() {
     on_an_executor(|| async {
         let (directory, segment_bytes) = (tempfile::tempdir().expect("a directory"), 64 << 10);
         let shared = Plan::single().assemble().shared;
-        let writer =
-            LogWriter::start(CoreIndex(0), directory.path(), segment_bytes, &shared.sockets);
+        let files = SegmentFiles::open(directory.path(), segment_bytes).expect("a directory");
+        let writer = LogWriter::start(CoreIndex(0), files, &shared.sockets);
         let mut task = pin!(write_log(shared.clone(), writer.expect("a writer")));
         let hangs_after = |seconds| {
             let mut state = shared.state.borrow_mut();
