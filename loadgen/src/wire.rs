@@ -344,21 +344,14 @@ mod tests {
         assert!(matches!(commands[1..], [Command::Hello { agent: b"", .. }]) && in_flight == 2);
     }
 
-    #[test]
-    fn replies_may_be_cut_anywhere_and_only_one_that_has_begun_is_kept() {
-        let replies = |number: usize| match number % 4 {
-            0 => format!("$300\r\n{number:0300}\r\n"),
-            1 => format!("-ERR {number:0400}\r\n"),
-            2 => ">2\r\n+pushed\r\n:7\r\n+OK\r\n".to_owned(),
-            _ => "$-1\r\n".to_owned(),
-        };
-        let stream: String = (0..200).map(replies).collect();
+    /// Checks that `stream` gives the same 200 answers however it is cut, and leaves little behind.
+    fn read_in_pieces(mode: Mode, stream: &[u8]) {
         let address: Address = "127.0.0.1:1".parse().expect("an address");
-        let options = Options::new(vec![address.clone()], Mode::Resp);
+        let options = Options::new(vec![address.clone()], mode);
         let read = |piece_bytes: usize| {
             let (mut wire, mut answers) = (InOrder::new(&options, &address), Vec::new());
             (0..200).for_each(|key| wire.track(Flight::new(0, key, Purpose::Greeting)));
-            for piece in stream.as_bytes().chunks(piece_bytes) {
+            for piece in stream.chunks(piece_bytes) {
                 let take = |flight: Flight, answer: Answer<'_>| {
                     answers.push(format!("{} {answer:?}", flight.key));
                 };
@@ -372,5 +365,35 @@ mod tests {
         for piece_bytes in (1..800).chain([5_000, 20_000]) {
             assert_eq!(read(piece_bytes), whole, "in pieces of {piece_bytes}");
         }
+    }
+
+    #[test]
+    fn replies_may_be_cut_anywhere_and_only_one_that_has_begun_is_kept() {
+        let reply = |number: usize| match number % 4 {
+            0 => format!("$300\r\n{number:0300}\r\n"),
+            1 => format!("-ERR {number:0400}\r\n"),
+            2 => ">2\r\n+pushed\r\n:7\r\n+OK\r\n".to_owned(),
+            _ => "$-1\r\n".to_owned(),
+        };
+        read_in_pieces(Mode::Resp, (0..200).map(reply).collect::<String>().as_bytes());
+    }
+
+    #[test]
+    fn responses_of_the_binary_protocol_may_be_cut_anywhere() {
+        let mut stream = Vec::new();
+        for opaque in 0..200_u32 {
+            // A hit has four bytes of flags before its value; a miss may have no body at all.
+            let (extras_bytes, status, body) = match opaque % 3 {
+                0 => (4, 0, format!("\0\0\0\0{opaque:0400}")),
+                1 => (4, 0, format!("\0\0\0\0{opaque}")),
+                _ => (0, 1, String::new()),
+            };
+            stream.extend([0x81, 0, 0, 0, extras_bytes, 0, 0, status]);
+            stream.extend((body.len() as u32).to_be_bytes());
+            stream.extend(opaque.to_be_bytes());
+            stream.extend([0; 8]);
+            stream.extend(body.bytes());
+        }
+        read_in_pieces(Mode::Binary, &stream);
     }
 }

@@ -158,3 +158,20 @@ fn scripts_come_one_at_a_time_while_they_wait_for_those_before_them() {
         assert_eq!(rig.session.scripts() as usize - waiting, if is_jammed { 1 } else { 2 });
     }
 }
+
+#[test]
+fn a_round_that_ends_for_want_of_the_shards_time_does_not_make_its_line_look_jammed() {
+    let script = "EVAL return(1) 1 k\r\n";
+    let dated = "EVAL \"return redis.call('SET','k',1,'PXAT',9999999999999)\" 1 k\r\n";
+    let mut rig = Rig::with_store();
+    (0..30).for_each(|_| drop(rig.exchange(script.as_bytes())));
+    rig.scripts.lua.time_limits.round = std::time::Duration::from_secs(60);
+    rig.feed([script, dated, &script.repeat(19)].concat().as_bytes());
+    rig.answer();
+    rig.advance_scripts();
+    rig.advance_scripts();
+    assert_eq!(rig.session.scripts(), 20, "only the first has run");
+    rig.now.monotonic.0 += 100_000_000;
+    rig.feed(script.repeat(2).as_bytes());
+    assert_eq!(rig.session.scripts(), 22);
+}
