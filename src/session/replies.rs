@@ -208,11 +208,18 @@ pub struct ReplyQueue {
     is_peeking: bool,
 }
 
+impl Drop for ReplyQueue {
+    fn drop(&mut self) {
+        self.share.leave(self.connection);
+    }
+}
+
 impl ReplyQueue {
     /// The queue of the connection that tokens call `connection`.
     pub fn new(connection: u32, core_reads: Rc<CoreReads>) -> Self {
-        let share = Share::new(core_reads);
-        ReplyQueue { connection, share, ..ReplyQueue::default() }
+        let mut queue = ReplyQueue::default();
+        (queue.connection, queue.share) = (connection, Share::new(core_reads));
+        queue
     }
 
     /// Whether every request is answered, and every reply is sent.

@@ -18,6 +18,7 @@
 //!   its connection ended.
 //! - While somebody waits, nobody else gets a place. The core loop calls who is next, and refuses
 //!   who came too long ago, in every turn.
+//! - A connection that closes leaves the line, since another may soon have its number.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -206,6 +207,17 @@ impl Share {
     pub fn end_turn(&mut self) {
         self.turn = Turn::Absent;
     }
+
+    /// The connection that has entered as `connection` closes. The line is searched for it: to
+    /// remember its place would take room in every connection, and few close while they wait.
+    pub fn leave(&mut self, connection: u32) {
+        if std::mem::take(&mut self.turn) == Turn::Waits {
+            let mut waiting = self.core.waiting.borrow_mut();
+            if let Some(place) = waiting.iter().position(|&(other, _)| other == connection) {
+                waiting.remove(place);
+            }
+        }
+    }
 }
 
 impl Drop for Share {
@@ -234,15 +246,14 @@ impl CoreReads {
         self.taken.get()
     }
 
-    /// The connection whose turn it is, if a place is free. It may be gone.
+    /// The connection whose turn it is, if a place is free.
     pub fn call_next(&self) -> Option<u32> {
         let mut waiting = self.waiting.borrow_mut();
         let next = if self.taken.get() < PLACES { waiting.pop_front() } else { None };
         next.map(|(connection, _)| connection)
     }
 
-    /// A connection that has waited for `span`, if there is one, which waits no longer. It may be
-    /// gone.
+    /// A connection that has waited for `span`, if there is one, which waits no longer.
     pub fn next_late(&self, now: Nanos, span: Nanos) -> Option<u32> {
         self.set_now(now);
         let mut waiting = self.waiting.borrow_mut();

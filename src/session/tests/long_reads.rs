@@ -220,6 +220,20 @@ fn a_long_read_that_waited_too_long_for_others_is_refused_and_the_next_one_serve
 }
 
 #[test]
+fn who_gets_the_number_of_a_closed_connection_has_neither_its_wait_nor_its_turn() {
+    let (core_reads, value) = (Rc::new(CoreReads::default()), pattern(2_000_000, 6));
+    let mut served = crowd(&core_reads, &value);
+    drop(served.pop());
+    core_reads.set_now(Nanos(500));
+    // All of them have the same number.
+    let heir = crowd(&core_reads, &value);
+    assert_eq!(heir.len(), 1, "it waits");
+    assert_eq!(core_reads.next_late(Nanos(1_000), Nanos(1_000)), None);
+    drop(served);
+    assert_eq!([core_reads.call_next(), core_reads.call_next()], [Some(7), None]);
+}
+
+#[test]
 fn a_read_does_not_see_what_its_connection_writes_behind_it() {
     let [old, new, other] = [1, 2, 3].map(|value| pattern(1_700_000, value));
     let writes: [Vec<u8>; 6] = [
