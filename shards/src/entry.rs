@@ -136,6 +136,12 @@ impl EntryBuilder {
         self.bytes.get(COMMANDS_START..).unwrap_or_default()
     }
 
+    /// Loses the last byte of its commands.
+    #[cfg(test)]
+    pub(crate) fn damage(&mut self) {
+        self.bytes.buffer_mut().pop();
+    }
+
     /// Number of commands gathered.
     pub fn len(&self) -> usize {
         self.commands

@@ -882,7 +882,8 @@ impl Replica {
             }
         }
         for gathered in std::mem::take(&mut self.gathered) {
-            gathered.scatter(|parcel| courier.give_back(self.shard, view, parcel));
+            let unread = gathered.scatter(|parcel| courier.give_back(self.shard, view, parcel));
+            courier.fail(self.shard, view, &unread, Status::NoLeader);
         }
         self.gathered_bytes = 0;
         self.claims.clear();

@@ -72,10 +72,17 @@ impl Gathered {
     }
 
     /// Takes it apart again: visits its commands, and the reads between them, in order.
-    pub fn scatter(mut self, mut visit: impl FnMut(&Parcel<'_>)) {
+    ///
+    /// Returns who waits for commands that cannot be read any more, which takes damaged memory.
+    /// Nothing else knows of them, so they have to be answered.
+    #[must_use]
+    pub fn scatter(mut self, mut visit: impl FnMut(&Parcel<'_>)) -> Vec<Origin> {
         let ordered = self.bars_reads;
         let entry = self.builder.finish(Opening::default());
-        let Ok(reader) = EntryReader::new(&entry) else { return };
+        let Ok(reader) = EntryReader::new(&entry) else {
+            self.riders.iter().for_each(|(_, parcel)| visit(&parcel));
+            return self.waiting.iter().collect();
+        };
         let mut riders = self.riders.iter().peekable();
         let mut encoded = Vec::new();
         for (place, command) in reader.commands().enumerate() {
@@ -91,6 +98,7 @@ impl Gathered {
         for (_, parcel) in riders {
             visit(&parcel);
         }
+        Vec::new()
     }
 }
 
@@ -227,7 +235,7 @@ impl Replica {
                 self.gathered.push_back(gathered);
                 continue;
             }
-            gathered.scatter(|parcel| match (parcel.deadline <= now, parcel.is_read) {
+            let visit = |parcel: &Parcel<'_>| match (parcel.deadline <= now, parcel.is_read) {
                 (true, true) => {
                     courier.fail(self.shard, view, &[parcel.origin], Status::ReadTimeout);
                 }
@@ -241,7 +249,9 @@ impl Replica {
                     // proposed.
                     None => self.reads.push(parcel, self.last_proposed()),
                 },
-            });
+            };
+            let unread = gathered.scatter(visit);
+            courier.fail(self.shard, view, &unread, Status::NoLeader);
         }
     }
 }

@@ -499,6 +499,40 @@ fn who_waits_for_an_entry_that_cannot_be_read_is_told_that_the_replica_has_stopp
 }
 
 #[test]
+fn who_waits_for_gathered_commands_that_cannot_be_read_is_answered() {
+    let [write, read] = [
+        Operation::Overwrite { offset: 0, value: b"v" },
+        Operation::GetStart { halvings: 0, peek: false },
+    ]
+    .map(|operation| {
+        let mut command = Vec::new();
+        Command { key: b"k", operation }.encode(&mut command);
+        command
+    });
+    for is_overdue in [false, true] {
+        let mut replica = leader();
+        let (origin, deadline) = (Origin::Local(Token::default()), Nanos(9));
+        let parcel = Parcel { origin, ordered: true, is_read: false, command: &write, deadline };
+        replica.gather(&parcel);
+        let gathered = replica.gathered.back_mut().expect("an entry");
+        gathered.take_along(&Parcel { is_read: true, command: &read, ..parcel });
+        gathered.builder.damage();
+        with_courier(|courier| {
+            match is_overdue {
+                true => replica.expire_gathered(deadline, courier),
+                false => replica.give_back(courier),
+            }
+            let answers: Vec<_> = courier.replies.headers.iter().map(|it| it.status).collect();
+            let expected: (&[Status], usize) = match is_overdue {
+                true => (&[Status::ReadTimeout, Status::NoLeader], 0),
+                false => (&[Status::NoLeader], 1),
+            };
+            assert_eq!((&answers[..], courier.returned.len()), expected);
+        });
+    }
+}
+
+#[test]
 fn a_term_stays_unheard_when_its_election_times_out_before_it_is_durable() {
     let formation = Formation { epoch: 1, members: vec![id(1), id(2), id(3)] };
     let mut replica = Replica::found(&config(), now(), ShardId(0), id(1), formation);
