@@ -222,6 +222,20 @@ fn falls_silent_at(number: u64) -> Server {
     Server::on(listener, Arc::new(script))
 }
 
+#[test]
+fn the_wait_for_a_lost_reply_of_a_cluster_is_no_idle_time_of_the_generator() {
+    let server = falls_silent_at(2_000);
+    let (timeout, requests) = (Duration::from_secs(2), Some(2_000));
+    let base = Options { threads: 1, connections: 1, ..options(&server, Mode::RespCluster) };
+    let report = measure(Options { timeout, requests, ..base });
+    assert_eq!((report.all.count + report.failed(), report.errors.timeouts), (2_000, 1));
+    let generator = &report.generator;
+    let cpu_s = generator.cpu_ns_per_operation * report.all.count as f64 / 1e9;
+    let (loaded_s, end_s) =
+        (cpu_s / generator.busiest_thread, report.seconds.last().expect("a row").end_s);
+    assert!(end_s - loaded_s > 0.1, "{loaded_s} s of {end_s} s");
+}
+
 /// The last request fails in the drain, as a read does that has waited for a dead replica.
 #[test]
 fn a_shard_is_down_to_the_end_only_if_it_was_while_requests_were_due() {
