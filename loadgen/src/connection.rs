@@ -287,9 +287,12 @@ impl<W: Wire> Connection<W> {
         self.wire.end()
     }
 
-    /// Takes out the writes that were to follow its reads, and of which nothing was sent.
-    pub fn take_sequels(&mut self) -> VecDeque<Flight> {
-        std::mem::take(&mut self.sequels)
+    /// Takes out what is certainly not done if it is closed now: the writes that were to follow its
+    /// reads, and requests that were turned away.
+    pub fn take_not_done(&mut self) -> VecDeque<Flight> {
+        let mut flights = std::mem::take(&mut self.sequels);
+        flights.append(&mut self.wire.take_turned_away());
+        flights
     }
 
     /// How many requests are in flight.

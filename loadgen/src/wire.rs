@@ -35,6 +35,11 @@ pub trait Wire {
     /// The connection is over. Forgets everything, and returns the requests without an answer.
     fn end(&mut self) -> VecDeque<Flight>;
 
+    /// Takes out the requests that it could not send, or that the server says it will not look at.
+    fn take_turned_away(&mut self) -> VecDeque<Flight> {
+        VecDeque::new()
+    }
+
     /// Makes room for so many requests in flight, if that is worth it.
     fn reserve(&mut self, _requests: usize) {}
 

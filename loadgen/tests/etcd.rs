@@ -205,6 +205,19 @@ fn a_connection_that_takes_no_more_calls_is_left_though_one_is_never_answered() 
 }
 
 #[test]
+fn a_write_that_a_parting_server_has_not_taken_is_not_done() {
+    let server = server_that(|number, _, reply| match number {
+        10 => Act::Ignore,
+        20 => Act::SayGoodbye(reply),
+        _ => Act::Say(reply),
+    });
+    let base = Options { connections: 1, pipeline: Some(2), ..options(&server, Mode::Etcd) };
+    let report = measure(Options { read_share: 0.0, requests: Some(1000), ..base });
+    let errors = &report.errors;
+    assert_eq!((report.all.count, errors.not_done, errors.unknown), (998, 1, 1), "{errors:?}");
+}
+
+#[test]
 fn a_server_that_waits_for_a_sign_of_life_gets_one() {
     let server = server_that(|_, _, reply| Act::SayAfterPing(reply));
     let report = measure(Options {

@@ -47,6 +47,8 @@ pub(super) enum Outcome {
     Refused(Status),
     /// The reply is none to this request.
     Malformed,
+    /// The server takes no more calls on this connection, and has not taken this one.
+    TurnedAway,
     /// The connection is over.
     Lost,
 }
@@ -207,6 +209,8 @@ fn failed(error: &h2::Error) -> Outcome {
         Some(reason) if error.is_reset() && error.is_remote() => {
             Outcome::Refused(Status::of_reset(reason))
         }
+        // Only streams behind the last one that a GOAWAY names end with it (RFC 9113, 6.8).
+        Some(_) if error.is_go_away() && error.is_remote() => Outcome::TurnedAway,
         _ => Outcome::Lost,
     }
 }

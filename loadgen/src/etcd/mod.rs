@@ -63,6 +63,8 @@ pub(crate) struct Streams {
     /// Requests that will have no answer, because the connection is of no more use; the one that
     /// shows it stands first.
     unanswered: VecDeque<Flight>,
+    /// Requests that the server has not taken and will not, for the same reason.
+    turned_away: VecDeque<Flight>,
     has_output: bool,
 }
 
@@ -141,6 +143,7 @@ impl Streams {
             serializable,
             session: None,
             unanswered: VecDeque::new(),
+            turned_away: VecDeque::new(),
             has_output: false,
         }
     }
@@ -168,7 +171,7 @@ impl Streams {
                 session.exchanges.push(Exchange::new(flight, is_read, now_ns, response));
             }
             // The next `gather` tells.
-            None => self.unanswered.push_back(flight),
+            None => self.turned_away.push_back(flight),
         }
     }
 
@@ -190,6 +193,10 @@ impl Streams {
                     self.unanswered.push_front(flight);
                     return Err(Broken::Malformed);
                 }
+                Outcome::TurnedAway => {
+                    self.turned_away.push_back(flight);
+                    continue;
+                }
                 Outcome::Lost => {
                     self.unanswered.push_back(flight);
                     continue;
@@ -198,7 +205,13 @@ impl Streams {
             *progress_ns = now_ns;
             take(flight, answer);
         }
-        if self.unanswered.is_empty() { Ok(()) } else { Err(Broken::Lost) }
+        self.check_use()
+    }
+
+    /// Fails once a request has shown that the connection is of no more use.
+    fn check_use(&self) -> Result<(), Broken> {
+        let is_of_use = self.unanswered.is_empty() && self.turned_away.is_empty();
+        if is_of_use { Ok(()) } else { Err(Broken::Lost) }
     }
 }
 
@@ -217,6 +230,7 @@ impl Wire for Streams {
 
     fn end(&mut self) -> VecDeque<Flight> {
         let mut flights = std::mem::take(&mut self.unanswered);
+        flights.append(&mut self.turned_away);
         if let Some(session) = self.session.take() {
             flights.extend(session.exchanges.into_iter().map(|exchange| exchange.flight));
         }
@@ -224,9 +238,13 @@ impl Wire for Streams {
         flights
     }
 
+    fn take_turned_away(&mut self) -> VecDeque<Flight> {
+        std::mem::take(&mut self.turned_away)
+    }
+
     fn in_flight(&self) -> usize {
         let exchanges = self.session.as_ref().map_or(0, |session| session.exchanges.len());
-        exchanges + self.unanswered.len()
+        exchanges + self.unanswered.len() + self.turned_away.len()
     }
 
     /// Others may be answered while one is not.
@@ -245,7 +263,7 @@ impl Wire for Streams {
             session.work()?;
             session.pipe.drain(output);
         }
-        if self.unanswered.is_empty() { Ok(()) } else { Err(Broken::Lost) }
+        self.check_use()
     }
 
     fn push(
@@ -303,26 +321,46 @@ mod tests {
         Flight::new(0, key, purpose)
     }
 
-    #[test]
-    fn a_server_that_takes_no_more_calls_is_left_when_there_is_one() {
+    fn keys(flights: VecDeque<Flight>) -> Vec<u64> {
+        flights.iter().map(|flight| flight.key).collect()
+    }
+
+    /// A connection that has sent so many calls, and what it makes of a goodbye to all but the
+    /// first, which gives this error code.
+    fn told_goodbye(calls: u64, code: u8) -> (Streams, Result<(), Broken>) {
         let address = "127.0.0.1:1".parse().expect("an address");
         let (mut wire, mut output) = (Streams::to(&address, false), Vec::new());
         wire.begin(0, &mut output).expect("a beginning");
-        wire.read(flight(1), Bytes::from_static(b"first"), 0);
+        (1..=calls).for_each(|key| wire.read(flight(key), Bytes::from_static(b"key"), 0));
         wire.gather(&mut output).expect("something to send");
         assert!(output.starts_with(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"));
-        // Empty settings, and a goodbye to all streams but the first.
-        let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
-        let goodbye = [0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0];
-        let received = [&settings[..], &goodbye].concat();
+        let empty_settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+        let goodbye = [0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, code];
+        let received = [&empty_settings[..], &goodbye].concat();
         let none = |_, answer: Answer<'_>| panic!("{answer:?}");
-        wire.answers(&received, 0, &mut 0, none).expect("the first may still be answered");
-        wire.gather(&mut output).expect("nothing is wrong yet");
+        let outcome = wire.answers(&received, 0, &mut 0, none);
+        (wire, outcome)
+    }
+
+    #[test]
+    fn a_server_that_takes_no_more_calls_is_left_when_there_is_one() {
+        let (mut wire, outcome) = told_goodbye(1, 0);
+        outcome.expect("the first may still be answered");
+        wire.gather(&mut Vec::new()).expect("nothing is wrong yet");
         wire.read(flight(2), Bytes::from_static(b"second"), 0);
         assert_eq!(wire.in_flight(), 2);
-        assert!(matches!(wire.gather(&mut output), Err(Broken::Lost)));
-        let mut keys: Vec<u64> = wire.end().iter().map(|flight| flight.key).collect();
-        keys.sort_unstable();
-        assert_eq!((keys, wire.in_flight(), wire.has_output()), (vec![1, 2], 0, false));
+        assert!(matches!(wire.gather(&mut Vec::new()), Err(Broken::Lost)));
+        assert_eq!((keys(wire.take_turned_away()), keys(wire.end())), (vec![2], vec![1]));
+        assert_eq!((wire.in_flight(), wire.has_output()), (0, false));
+    }
+
+    #[test]
+    fn a_goodbye_turns_away_the_calls_behind_the_one_it_names_and_no_others() {
+        // No error, and ENHANCE_YOUR_CALM.
+        for code in [0, 11] {
+            let (mut wire, outcome) = told_goodbye(2, code);
+            assert!(matches!(outcome, Err(Broken::Lost)));
+            assert_eq!((keys(wire.take_turned_away()), keys(wire.end())), (vec![2], vec![1]));
+        }
     }
 }

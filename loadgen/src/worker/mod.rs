@@ -527,7 +527,7 @@ impl<W: Wire> Worker<W> {
         let connection = &mut self.connections[index];
         let was_open = connection.state == State::Open;
         self.endpoints[connection.endpoint].open_connections -= usize::from(was_open);
-        for flight in connection.take_sequels() {
+        for flight in connection.take_not_done() {
             self.sink.failed(flight, Failure::Lost(client::Class::NotDone));
         }
         connection.close(retry_at_ns)
