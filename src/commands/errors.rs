@@ -5,6 +5,7 @@
 //! CROSSSLOT mean *not done*, UNKNOWN means that the outcome is not known; ERR and the others
 //! mean that the command was looked at and changed nothing.
 
+use proto::resp::encode;
 use shards::reply::Status;
 
 /// The node stops while a client waits without end.
@@ -72,6 +73,17 @@ pub fn forbid_resending(reply: &mut Vec<u8>) {
     if RETRIED_CODES.iter().any(|code| reply.starts_with(code)) {
         reply.splice(1..1, *b"EXECABORT Transaction discarded because of: ");
     }
+}
+
+/// Appends this error to `out`, as the reply to an EXEC with watched keys if it `is_guarded`.
+pub fn encode_refusal(out: &mut Vec<u8>, text: &str, is_guarded: bool) {
+    if !is_guarded {
+        return encode::error(out, text.as_bytes());
+    }
+    let mut reply = Vec::new();
+    encode::error(&mut reply, text.as_bytes());
+    forbid_resending(&mut reply);
+    out.extend_from_slice(&reply);
 }
 
 /// The error that stands for `status`, its code in front.

@@ -44,6 +44,7 @@ use proto::resp::{Version, encode};
 use proto::slot;
 use shards::command::{Command, Operation};
 use shards::ids::ShardId;
+use shards::reply::Status;
 use shards::request::ReadFrom;
 
 use crate::cluster_map::{Member, Ownership};
@@ -319,6 +320,16 @@ impl Execution<'_, '_> {
     fn error(&mut self, text: &str) {
         self.context.counters.refused += 1;
         self.answer(|out, _| encode::error(out, text.as_bytes()));
+    }
+
+    /// Answers as not done, since the connection is being refused. It `is_guarded` if it is an EXEC
+    /// with watched keys.
+    #[cold]
+    fn refuse_late(&mut self, is_guarded: bool) {
+        self.context.counters.refused += 1;
+        self.context.counters.late += 1;
+        let text = errors::of_status(Status::Overloaded);
+        self.answer(|out, _| errors::encode_refusal(out, text, is_guarded));
     }
 
     fn wrong_number_of_arguments(&mut self, name: &str) {

@@ -171,8 +171,10 @@ pub(super) fn publish_sharded(execution: &mut Execution<'_, '_>, arguments: Argu
 
 fn publish_to(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>, is_sharded: bool) {
     let (channel, payload) = (arguments.at(1), arguments.at(2));
-    execution.context.counters.late += u64::from(execution.connection.is_refusing);
-    if execution.connection.is_refusing || execution.context.pubsub.is_full() {
+    if execution.connection.is_refusing {
+        return execution.refuse_late(false);
+    }
+    if execution.context.pubsub.is_full() {
         return execution.error(errors::of_status(Status::Overloaded));
     }
     if execution.check_name(channel) {

@@ -165,6 +165,14 @@ pub(super) fn add_program(
     if !matches!(program, Program::Transaction { .. }) && is_redirected(execution, shard, slot) {
         return;
     }
+    if execution.connection.is_refusing {
+        return execution.refuse_late(false);
+    }
+    let counters = &mut *execution.context.counters;
+    match execution.only_reads || matches!(program, Program::Script { may_write: false, .. }) {
+        true => counters.reading_scripts += 1,
+        false => counters.writing_scripts += 1,
+    }
     let mut keys: Vec<_> = keys.iter().map(|&key| key.into()).collect();
     keys.sort_unstable();
     let connection = &mut *execution.connection;

@@ -360,6 +360,10 @@ pub(super) fn execute(execution: &mut Execution<'_, '_>, _: Arguments<'_>) {
     if is_unguarded || transaction.absent.was_found() {
         return execution.answer(encode::nil_array);
     }
+    // Requests for the engine could be taken back, at most of the price of an answer; scripts not.
+    if execution.connection.is_refusing {
+        return execution.refuse_late(transaction.watched_count > 0);
+    }
     if transaction.has_scripts {
         return run_as_script(execution, transaction);
     }

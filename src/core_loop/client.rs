@@ -39,7 +39,7 @@ use super::shedding::{
     FILLING_BYTES_MIN, Laggards, SHED_FILLING_BYTES_MIN, SHED_SOCKET_BYTES, Shedding,
 };
 use super::signal::Signal;
-use super::sojourn::Unread;
+use super::sojourn::{Brought, Unread};
 use super::state::{Congestion, Lent};
 use super::table::ConnectionId;
 use crate::commands::scripts::rounds::Rounds;
@@ -51,6 +51,7 @@ use crate::net::timers::{sleep, with_deadline};
 use crate::pubsub::PubSub;
 use crate::pubsub::bundle::Bundle;
 use crate::session::clients::ClientDirectory;
+use crate::session::context::SessionCounters;
 use crate::session::{BufferPool, Session, SessionContext};
 
 /// Encoded bytes of requests that one turn takes. A connection that finds so many waits for the
@@ -543,6 +544,7 @@ impl Client {
     pub fn read(&mut self, lent: &mut Lent<'_>) -> Next {
         let before = lent.context.requests.requests().len();
         let calls_before = lent.context.pubsub.asked.len();
+        let SessionCounters { reading_scripts, writing_scripts, .. } = *lent.context.counters;
         let now = lent.context.now.monotonic;
         self.session.pass_time(now);
         self.was_socket_full = false;
@@ -591,8 +593,11 @@ impl Client {
             _ if asked > 0 || next == Next::Readable => Standing::Even,
             _ => self.standing,
         };
-        let requests = lent.context.requests.requests();
-        self.shedding.note_requests(requests.get(before..).unwrap_or_default());
+        self.shedding.note_brought(Brought {
+            requests: lent.context.requests.requests().get(before..).unwrap_or_default(),
+            script_reads: lent.context.counters.reading_scripts > reading_scripts,
+            script_writes: lent.context.counters.writing_scripts > writing_scripts,
+        });
         self.note_wait(next, lent);
         next
     }

@@ -18,9 +18,8 @@
 use std::rc::Rc;
 
 use shards::ids::Nanos;
-use shards::request::Request;
 
-use super::sojourn::{Sojourn, Unread};
+use super::sojourn::{Brought, Sojourn, Unread};
 
 /// Room on the socket of a connection that is shed, or may have to be. With less its queue stands
 /// in the client, where it has no age, and it seems to have caught up after each receive.
@@ -171,11 +170,11 @@ impl Shedding {
         }
     }
 
-    /// The connection has brought these.
+    /// The connection has brought this.
     #[inline]
-    pub fn note_requests(&mut self, requests: &[Request]) {
+    pub fn note_brought(&mut self, brought: Brought<'_>) {
         if let Some(lag) = &mut self.lag {
-            lag.sojourn.note_requests(requests);
+            lag.sojourn.note_brought(brought);
         }
     }
 
@@ -288,7 +287,7 @@ mod tests {
             let refuses = shedding.refuses(now, WITH_TRAFFIC, || true);
             shedding.note_received(1, now);
             shedding.hold_back(now, (WITH_TRAFFIC, &laggards), true, || unread);
-            shedding.note_requests(&requests(reads));
+            shedding.note_brought(Brought { requests: &requests(reads), ..Brought::default() });
             refuses
         };
         let served = (0..600).find(|&time| is_refused(time));
@@ -323,7 +322,8 @@ mod tests {
             for time in [0, 100] {
                 shedding.note_received(1, Nanos(time));
                 shedding.hold_back(Nanos(time), (WITH_TRAFFIC, &laggards), true, || full);
-                shedding.note_requests(&requests(&[true, false]));
+                let requests = &requests(&[true, false]);
+                shedding.note_brought(Brought { requests, ..Brought::default() });
             }
             assert!(!is_widened || shedding.widens(&laggards));
             assert_eq!(shedding.refuses(Nanos(200), WITH_TRAFFIC, || true), !is_widened);

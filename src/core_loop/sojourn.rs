@@ -46,6 +46,18 @@ impl Unread {
     }
 }
 
+/// What a connection has asked for in one read.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Brought<'a> {
+    /// Of the engine.
+    pub requests: &'a [Request],
+    /// Whether there was a script that only reads. What scripts need is asked for later, and in
+    /// nobody's name.
+    pub script_reads: bool,
+    /// Whether there was one that may write. That is no read as well: jobs load through scripts.
+    pub script_writes: bool,
+}
+
 /// The waits of a connection since it last caught up. See the module's description.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Sojourn {
@@ -112,11 +124,11 @@ impl Sojourn {
         }
     }
 
-    /// The connection, which is behind, has brought these.
-    pub fn note_requests(&mut self, requests: &[Request]) {
+    /// The connection, which is behind, has brought this.
+    pub fn note_brought(&mut self, Brought { requests, script_reads, script_writes }: Brought<'_>) {
         let Lap { has_read, has_written, .. } = &mut self.lap;
-        *has_read = *has_read || requests.iter().any(|request| request.is_read);
-        *has_written = *has_written || requests.iter().any(|request| !request.is_read);
+        *has_read = *has_read || script_reads || requests.iter().any(|one| one.is_read);
+        *has_written = *has_written || script_writes || requests.iter().any(|one| !one.is_read);
     }
 
     /// If the connection is part of an overload: for how long it has been served in the two laps
@@ -183,7 +195,7 @@ pub(super) mod tests {
                     return (Some((number, span.0)), was_traffic);
                 }
                 sojourn.note_received(PACE, now);
-                sojourn.note_requests(&requests);
+                sojourn.note_brought(Brought { requests: &requests, ..Brought::default() });
             }
         }
         (None, was_traffic)

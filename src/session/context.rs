@@ -61,6 +61,10 @@ pub struct SessionCounters {
     pub wrong_passwords: u64,
     /// Commands outside of scripts that have left something to chance.
     pub draws: u64,
+    /// Scripts that only read, with the commands and transactions that are carried out as such.
+    pub reading_scripts: u64,
+    /// The same for those that may write.
+    pub writing_scripts: u64,
 }
 
 /// Totals over all cores of the node, as last published. What is not known yet is zero.

@@ -142,12 +142,8 @@ impl Connection {
             return scripts.meet(rounds.traffic(shard, now));
         }
         scripts.forget(sequence);
-        let mut refusal = Vec::new();
-        encode::error(&mut refusal, TOO_MANY.as_bytes());
-        if is_guarded {
-            errors::forbid_resending(&mut refusal);
-        }
-        self.replies.finish_with(sequence, pool, |out| out.extend_from_slice(&refusal));
+        let refuse = |out: &mut Vec<u8>| errors::encode_refusal(out, TOO_MANY, is_guarded);
+        self.replies.finish_with(sequence, pool, refuse);
     }
 
     /// Answers the script whose slot has the number `sequence`; with an error, if the connection

@@ -453,6 +453,31 @@ fn transact(rig: &mut Rig, command: &str) -> String {
 }
 
 #[test]
+fn a_late_transaction_is_refused_as_a_whole_and_nothing_of_it_is_done() {
+    let text = errors::of_status(Status::Overloaded);
+    for command in WRITES {
+        let mut rig = Rig::with_store();
+        rig.command("WATCH k");
+        rig.session.set_refusing(true);
+        let aborted = format!("-EXECABORT Transaction discarded because of: {text}\r\n");
+        assert_eq!(transact(&mut rig, command), aborted);
+        assert_eq!(transact(&mut rig, command), format!("-{text}\r\n"), "nothing is watched");
+        assert_eq!(rig.counters.late, 2);
+        rig.session.set_refusing(false);
+        assert_eq!(transact(&mut rig, command), "*1\r\n:1\r\n");
+    }
+}
+
+#[test]
+fn a_late_script_is_not_run_also_where_nobody_is_told() {
+    let mut rig = Rig::with_store();
+    rig.session.set_refusing(true);
+    assert_eq!([rig.command("CLIENT REPLY SKIP"), rig.command(WRITES[1])], [""; 2]);
+    rig.session.set_refusing(false);
+    assert_eq!((rig.command(WRITES[1]).as_str(), rig.counters.late), (":1\r\n", 1));
+}
+
+#[test]
 fn a_refused_transaction_that_watches_keys_has_no_error_on_which_libraries_send_it_again() {
     for command in WRITES {
         for status in [Status::Overloaded, Status::NoLeader, Status::Superseded] {

@@ -232,10 +232,8 @@ impl Commit {
                 self.progress.dropped_bytes += 1;
             }
             status if self.parts.len() == 1 => {
-                encode::error(&mut self.progress.failure, errors::of_status(status).as_bytes());
-                if self.progress.is_guarded {
-                    errors::forbid_resending(&mut self.progress.failure);
-                }
+                let Progress { failure, is_guarded, .. } = &mut self.progress;
+                errors::encode_refusal(failure, errors::of_status(status), *is_guarded);
             }
             // Each of these commands has this outcome, and the others have theirs. Nobody is told
             // of what may not have happened.

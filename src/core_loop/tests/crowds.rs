@@ -194,6 +194,32 @@ fn traffic_is_shed_that_the_limits_of_its_connections_hold_back() {
 }
 
 #[test]
+fn a_script_counts_as_a_read_if_it_cannot_write_and_as_a_write_otherwise() {
+    const WRITING: &str = "EVAL return 1 another-key";
+    const READING: &str = "EVAL_RO return 1 another-key";
+    const FLAGGED: &str = r##"EVAL "#!lua flags=no-writes\nreturn" 1 another-key"##;
+    let script = |line: &str| format!("{line}\r\n").into_bytes();
+    for (pair, is_shed) in [
+        ([read(), script(WRITING)], true),
+        ([write(), script(READING)], true),
+        ([write(), script(FLAGGED)], true),
+        ([write(), script("SUNION {k}a {k}b")], true),
+        ([read(), script("SUNIONSTORE {k}a {k}b")], true),
+        ([script(WRITING), script(WRITING)], false),
+        ([write(), script(WRITING)], false),
+        ([read(), script(READING)], false),
+    ] {
+        on_an_executor(move || async move {
+            let told = String::from_utf8_lossy(&pair.concat()).into_owned();
+            let mut crowd = Crowd::new(pair, TARGET);
+            // It takes some hundred steps, and more where a turn has time for few scripts.
+            let steps = if is_shed { 10_000 } else { 500 };
+            assert_eq!(crowd.is_shed_within(steps, PAIRS / 10), is_shed, "{told}");
+        });
+    }
+}
+
+#[test]
 fn the_socket_of_traffic_is_made_large_enough_to_show_its_queue_before_anything_is_refused() {
     on_an_executor(|| async {
         let mut crowd = Crowd::new([read(), write()], Nanos(1_000_000 * STEP.0));
