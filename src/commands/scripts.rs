@@ -144,12 +144,13 @@ fn run(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>, script: (Dig
     let only_reads = matches!(arguments.at(0), [.., b'_', b'r' | b'R', b'o' | b'O']);
     let may_write = !only_reads && !header::forbids_writes(&script.1);
     let program = Program::Script { script, may_write };
-    add_program(execution, &keys, execution.request.to_vec(), program);
+    add_program(execution, &keys, execution.request.to_vec(), program, may_write);
 }
 
 /// Carries out a command on a copy of `keys`.
 pub(super) fn run_native(execution: &mut Execution<'_, '_>, keys: &[&[u8]], native: Native) {
-    add_program(execution, keys, execution.request.to_vec(), Program::Native(native));
+    let may_write = !execution.only_reads;
+    add_program(execution, keys, execution.request.to_vec(), Program::Native(native), may_write);
 }
 
 /// Puts a script, or a transaction, into the line of its shard. `request` is its EVAL, or all of
@@ -159,6 +160,7 @@ pub(super) fn add_program(
     keys: &[&[u8]],
     request: Vec<u8>,
     program: Program,
+    may_write: bool,
 ) {
     let Some((shard, slot)) = place_of(execution, keys) else { return };
     // EXEC has seen to that, and knows whether a WATCH keeps the transaction here.
@@ -169,9 +171,9 @@ pub(super) fn add_program(
         return execution.refuse_late(false);
     }
     let counters = &mut *execution.context.counters;
-    match execution.only_reads || matches!(program, Program::Script { may_write: false, .. }) {
-        true => counters.reading_scripts += 1,
-        false => counters.writing_scripts += 1,
+    match may_write {
+        true => counters.writing_scripts += 1,
+        false => counters.reading_scripts += 1,
     }
     let mut keys: Vec<_> = keys.iter().map(|&key| key.into()).collect();
     keys.sort_unstable();

@@ -57,8 +57,8 @@ pub struct Transaction {
     queued_count: usize,
     /// A request counts once for each of its keys, and once if it has none.
     queued_steps: usize,
-    /// Whether one of them needs a leader.
-    needs_leader: bool,
+    /// Whether one of them may write, or publishes.
+    has_effects: bool,
     /// Whether something was asked that could not be queued. Then nothing is carried out.
     is_flawed: bool,
     /// The slots of the keys of WATCHes that have failed. Some libraries do not look at the reply.
@@ -83,7 +83,7 @@ impl Transaction {
 
     /// Whether any replica could answer it. Expectations are for the log to decide.
     fn only_reads(&self) -> bool {
-        !self.needs_leader && self.watched_count == 0
+        !self.has_effects && !self.has_scripts && self.watched_count == 0
     }
 
     /// Whether it watches keys of `slot`. Then that is not redirected, whoever leads: a library
@@ -283,7 +283,7 @@ fn may_queue(
     }
     // One that is refused below ends the transaction's hopes anyway.
     open.queued_steps += steps;
-    open.needs_leader |= needs_leader(spec);
+    open.has_effects |= has_effects(spec);
     open.has_scripts |= runs_as_script(spec);
     execution.only_reads = open.only_reads();
     let watched = open.watched_count;
@@ -297,11 +297,11 @@ fn may_queue(
     }
 }
 
-/// Whether a transaction with this command is more than a read.
-fn needs_leader(spec: &CommandSpec) -> bool {
+/// Whether a command may write, or publishes.
+fn has_effects(spec: &CommandSpec) -> bool {
     match KEYLESS.contains(&spec.name) {
         true => spec.name.ends_with("publish"),
-        false => !spec.flags.has(READ) || runs_as_script(spec),
+        false => !spec.flags.has(READ),
     }
 }
 
@@ -372,7 +372,7 @@ pub(super) fn execute(execution: &mut Execution<'_, '_>, _: Arguments<'_>) {
 
 /// Carries out a transaction in which there are scripts.
 fn run_as_script(execution: &mut Execution<'_, '_>, transaction: Transaction) {
-    let Transaction { queued, queued_count, expectations, .. } = transaction;
+    let Transaction { queued, queued_count, expectations, has_effects, .. } = transaction;
     let mut keys = queued_keys(&queued);
     let mut watched = &expectations[..];
     while let Ok((key, length)) = Command::key(watched) {
@@ -381,7 +381,7 @@ fn run_as_script(execution: &mut Execution<'_, '_>, transaction: Transaction) {
     }
     let keys: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
     let program = Program::Transaction { count: queued_count, expectations };
-    scripts::add_program(execution, &keys, queued, program);
+    scripts::add_program(execution, &keys, queued, program, has_effects);
 }
 
 /// The expectation that a key is as this reply to a read says.

@@ -97,7 +97,7 @@ impl Crowd {
     /// A turn, before which each sends so many pairs for the requests that it has in flight.
     fn step(&mut self, pairs: impl Fn(usize) -> usize) {
         for caller in &mut self.callers {
-            let pairs = pairs(caller.asked - caller.answered);
+            let pairs = pairs(caller.asked.saturating_sub(caller.answered));
             caller.unsent.extend(self.pair.repeat(pairs));
             caller.asked += 2 * pairs;
             caller.exchange();
@@ -199,19 +199,24 @@ fn a_script_counts_as_a_read_if_it_cannot_write_and_as_a_write_otherwise() {
     const READING: &str = "EVAL_RO return 1 another-key";
     const FLAGGED: &str = r##"EVAL "#!lua flags=no-writes\nreturn" 1 another-key"##;
     let script = |line: &str| format!("{line}\r\n").into_bytes();
+    let in_transaction = |line| script(&format!("MULTI\r\n{line}\r\nEXEC"));
     for (pair, is_shed) in [
         ([read(), script(WRITING)], true),
         ([write(), script(READING)], true),
         ([write(), script(FLAGGED)], true),
         ([write(), script("SUNION {k}a {k}b")], true),
         ([read(), script("SUNIONSTORE {k}a {k}b")], true),
+        ([read(), in_transaction(WRITING)], true),
+        ([read(), in_transaction(READING)], false),
         ([script(WRITING), script(WRITING)], false),
         ([write(), script(WRITING)], false),
         ([read(), script(READING)], false),
     ] {
         on_an_executor(move || async move {
             let told = String::from_utf8_lossy(&pair.concat()).into_owned();
-            let mut crowd = Crowd::new(pair, TARGET);
+            let mut crowd = Crowd::new([read(), read()], TARGET);
+            // Only now, since a transaction's reply has more lines than the crowd waits for.
+            crowd.pair = pair.concat();
             // It takes some hundred steps, and more where a turn has time for few scripts.
             let steps = if is_shed { 10_000 } else { 500 };
             assert_eq!(crowd.is_shed_within(steps, PAIRS / 10), is_shed, "{told}");
