@@ -93,6 +93,13 @@ impl Transaction {
         self.watched_count > 0 && self.slot == Some(slot)
     }
 
+    /// The WATCH that has claimed its slot last has failed.
+    fn note_failed_watch(&mut self) {
+        self.unwatched_slots.extend(self.slot);
+        // Who was told an error sends no UNWATCH, and may watch keys of another slot next.
+        self.slot.take_if(|_| self.watched_count == 0);
+    }
+
     /// Whether it would be carried out without a guard that its client has asked for. Who was told
     /// an error may instead have left the connection to a caller with other keys, who watches none.
     fn is_unguarded(&self) -> bool {
@@ -420,6 +427,11 @@ pub(super) fn watch(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>)
             return;
         }
     };
+    // As an errand it would let all others pass before the next request is refused.
+    if execution.connection.is_refusing {
+        execution.connection.transaction.get_or_insert_default().note_failed_watch();
+        return execution.refuse_late(false);
+    }
     let context = execution.reply_context(Shape::Ok);
     let replies = &mut execution.connection.replies;
     let sequence = replies.open(context);
@@ -481,9 +493,7 @@ impl Errand for Watch {
                 }
             }
         } else {
-            transaction.unwatched_slots.extend(transaction.slot);
-            // Who was told an error sends no UNWATCH, and may watch keys of another slot next.
-            transaction.slot.take_if(|_| transaction.watched_count == 0);
+            transaction.note_failed_watch();
         }
         let reply = Reply::bare(Token::default(), status);
         connection.replies.finish(self.sequence, &reply, None, context.buffers);

@@ -865,8 +865,10 @@ fn who_asks_little_does_not_wait_for_those_who_ask_much() {
         }
         let (last, last_far) = &mut heavy[19];
         let last = *last;
-        // The last one takes several steps, the first of which is refused.
-        let writes = [set("k", "v").repeat(499), b"WATCH k\r\n".to_vec()].concat();
+        // The last one takes several steps, the first of which is refused. With a reply it would be
+        // refused before that.
+        let errand = b"CLIENT REPLY SKIP\r\nSCAN 0\r\n".to_vec();
+        let writes = [set("k", "v").repeat(500), errand].concat();
         let reads = get("k").repeat(60);
         last_far.write_all(&[reads, writes].concat()).expect("written");
         let gathered = || shared.state.borrow().batch.requests().len();

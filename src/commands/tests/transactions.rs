@@ -469,6 +469,16 @@ fn a_late_transaction_is_refused_as_a_whole_and_nothing_of_it_is_done() {
 }
 
 #[test]
+fn a_late_watch_is_refused_at_once_and_its_transaction_does_not_run_without_it() {
+    let mut rig = Rig::with_store();
+    rig.session.set_refusing(true);
+    assert_eq!(rig.command("WATCH k"), format!("-{}\r\n", errors::of_status(Status::Overloaded)));
+    rig.session.set_refusing(false);
+    assert_eq!(transact(&mut rig, WRITES[0]), "*-1\r\n");
+    assert_eq!(transact(&mut rig, WRITES[0]), "*1\r\n:1\r\n");
+}
+
+#[test]
 fn a_late_script_is_not_run_also_where_nobody_is_told() {
     let mut rig = Rig::with_store();
     rig.session.set_refusing(true);
