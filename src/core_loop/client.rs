@@ -556,9 +556,9 @@ impl Client {
         let facts = lent.context.facts;
         // The other half of its time is for carrying it out.
         let is_late = self.backlog.age(now) > facts.request_deadline.0 / 2;
-        let has_unread = || unread_bytes(&self.stream, &self.held) > 0;
-        let is_shed =
-            self.shedding.is_behind() && self.shedding.refuses(now, lent.patience(), has_unread);
+        let unread = || unread_bytes(&self.stream, &self.held);
+        let is_shed = self.shedding.is_behind()
+            && self.shedding.refuses(now, lent.patience(), self.input.len(), unread);
         if is_shed {
             self.widen(lent.laggards);
         }
@@ -638,11 +638,18 @@ impl Client {
 
     /// The connection waits until some of its requests are answered, or replies are sent.
     fn note_stop(&mut self, lent: &Lent<'_>) {
-        let is_at_limit = self.session.is_at_limit() || self.session.waits_for_client();
+        let errand_bytes = self.session.errand_bytes();
+        let has_kept_requests = self.is_blocked && self.input.len() > errand_bytes;
+        let is_at_limit = self.session.is_at_limit()
+            || self.session.waits_for_client()
+            || (errand_bytes > 0 && has_kept_requests);
         // With commands of several steps it may never come to wait for input.
         let may_be_behind = is_at_limit || self.shedding.is_behind();
         if may_be_behind && !self.was_socket_full && unread_bytes(&self.stream, &self.held) == 0 {
-            self.shedding.catch_up();
+            match has_kept_requests {
+                true => self.shedding.note_empty_socket(),
+                false => self.shedding.catch_up(),
+            }
         } else if is_at_limit {
             self.hold_back(lent);
         } else {
@@ -717,6 +724,7 @@ impl Client {
             return Next::Share;
         }
         if self.is_blocked {
+            let kept_bytes = self.input.len();
             let parser = Parser {
                 session: &mut self.session,
                 awaited: &mut self.awaited,
@@ -724,6 +732,7 @@ impl Client {
                 context: &mut lent.context,
             };
             self.input.consume_again(lent.scratch, parser);
+            self.shedding.note_used(kept_bytes - self.input.len(), lent.context.now.monotonic);
         }
         if let Some(next) = self.obstacle(lent) {
             return next;
@@ -737,7 +746,7 @@ impl Client {
             true => SCRATCH_BYTES,
             false => lent.shares.room_bytes(has_share, lent.context.requests),
         };
-        let commands = lent.context.counters.commands;
+        let (commands, kept_bytes) = (lent.context.counters.commands, self.input.len());
         let parser = Parser {
             session: &mut self.session,
             awaited: &mut self.awaited,
@@ -752,7 +761,8 @@ impl Client {
                 let taken_bytes =
                     if self.held.is_some() { count } else { self.stream.taken_bytes(count) };
                 self.backlog.shrink(taken_bytes);
-                self.shedding.note_received(taken_bytes, lent.context.now.monotonic);
+                let used_bytes = (kept_bytes + taken_bytes).saturating_sub(self.input.len());
+                self.shedding.note_used(used_bytes, lent.context.now.monotonic);
                 self.was_socket_full = count >= FILLING_BYTES_MIN
                     && self.shedding.has_small_socket()
                     && ended + u64::from(!self.input.is_empty()) > 1;

@@ -69,7 +69,7 @@ impl Laggards {
 /// How a connection has kept up with its client.
 #[derive(Debug, Default)]
 pub struct Shedding {
-    /// None if it has not been held back since its socket was last empty.
+    /// None if it has not been held back since it last had no request waiting.
     lag: Option<Box<Lag>>,
     /// Its place among the [`Laggards`] with a larger socket, once it has one.
     widened: Option<Rc<()>>,
@@ -79,8 +79,8 @@ pub struct Shedding {
 
 #[derive(Debug, Default)]
 struct Lag {
-    /// When it was first held back.
-    since: Nanos,
+    /// When it was first held back since its socket was last empty, if it has been.
+    since: Option<Nanos>,
     /// Its requests are refused until it has caught up, or until then.
     refused_until: Option<Nanos>,
     /// Its place among the [`Laggards`], unless it has since waited for something else.
@@ -91,12 +91,16 @@ struct Lag {
 impl Lag {
     /// Never for a `span` of zero.
     fn has_lasted(&self, now: Nanos, span: Nanos) -> bool {
-        (1..=now.0.saturating_sub(self.since.0)).contains(&span.0)
+        self.since.is_some_and(|since| (1..=now.0.saturating_sub(since.0)).contains(&span.0))
+    }
+
+    fn note_empty_socket(&mut self) {
+        (self.since, self.held) = (None, None);
     }
 }
 
 impl Shedding {
-    /// Whether it has been held back since its socket was last empty.
+    /// Whether it has been held back since it last had no request waiting.
     #[inline]
     pub fn is_behind(&self) -> bool {
         self.lag.is_some()
@@ -120,7 +124,8 @@ impl Shedding {
         others_queue: bool,
         unread: impl FnOnce() -> Unread,
     ) -> bool {
-        let lag = self.lag.get_or_insert_with(|| Lag { since: now, ..Lag::default() }.into());
+        let lag = self.lag.get_or_insert_default();
+        lag.since.get_or_insert(now);
         lag.held.get_or_insert_with(|| laggards.held.clone());
         let has_company = others_queue || laggards.are_a_crowd();
         let is_traffic = patience.with_traffic.0 > 0
@@ -156,17 +161,25 @@ impl Shedding {
         }
     }
 
-    /// Its socket is empty, or how long its input waits is up to its client.
+    /// Its socket is empty, but requests that it has received still wait. A refusal goes on with
+    /// those, and their wait counts towards an overload of traffic, but not for `shed_after`.
+    pub fn note_empty_socket(&mut self) {
+        if let Some(lag) = &mut self.lag {
+            lag.note_empty_socket();
+        }
+    }
+
+    /// No request of it waits, or how long they do is up to its client.
     #[inline]
     pub fn catch_up(&mut self) {
         self.lag = None;
     }
 
-    /// So many bytes have left the socket.
+    /// So many bytes do not wait any more, neither on the socket nor received.
     #[inline]
-    pub fn note_received(&mut self, bytes: usize, now: Nanos) {
+    pub fn note_used(&mut self, bytes: usize, now: Nanos) {
         if let Some(lag) = &mut self.lag {
-            lag.sojourn.note_received(bytes, now);
+            lag.sojourn.note_used(bytes, now);
         }
     }
 
@@ -179,12 +192,14 @@ impl Shedding {
     }
 
     /// Whether what is received next is refused. That begins only with a connection that has just
-    /// been held back and still `has_unread` input, so never with one that keeps up.
+    /// been held back and still has `unread_bytes` on its socket, so never with one that keeps up.
+    /// It has received `kept_bytes` more that are not used up.
     pub fn refuses(
         &mut self,
         now: Nanos,
         patience: Patience,
-        has_unread: impl FnOnce() -> bool,
+        kept_bytes: usize,
+        unread_bytes: impl Fn() -> usize,
     ) -> bool {
         let Some(lag) = &mut self.lag else { return false };
         match lag.refused_until {
@@ -192,16 +207,17 @@ impl Shedding {
             None if lag.held.is_some() => {
                 let target = patience.with_traffic;
                 let again = || lag.sojourn.overrun_again_for(now, target);
-                let overrun = (lag.sojourn.overrun_for(now, target))
-                    .or_else(|| again().filter(|_| now < self.remembered_until));
+                let overrun =
+                    (lag.sojourn.overrun_for((now, target), || kept_bytes + unread_bytes()))
+                        .or_else(|| again().filter(|_| now < self.remembered_until));
                 let after = Some(patience.with_all).filter(|&after| lag.has_lasted(now, after));
                 match overrun.or(after) {
-                    Some(span) if has_unread() => {
+                    Some(span) if unread_bytes() > 0 => {
                         let until = now.0 + span.0;
                         lag.refused_until = Some(Nanos(until));
                         self.remembered_until = Nanos(until + REMEMBERED_TARGETS * target.0);
                     }
-                    Some(_) => self.lag = None,
+                    Some(_) => lag.note_empty_socket(),
                     None => {}
                 }
             }
@@ -229,7 +245,7 @@ mod tests {
     fn who_sends_as_fast_as_he_is_refused_is_served_for_half_of_the_time() {
         let (mut shedding, laggards) = (Shedding::default(), Laggards::default());
         let refused = (0..1_000).filter(|&time| {
-            let refuses = shedding.refuses(Nanos(time), WITH_ALL, || true);
+            let refuses = shedding.refuses(Nanos(time), WITH_ALL, 0, || 1);
             shedding.hold_back(Nanos(time), (WITH_ALL, &laggards), false, Unread::default);
             refuses
         });
@@ -240,9 +256,19 @@ mod tests {
     fn nothing_is_shed_where_that_is_not_set_or_the_last_wait_was_not_for_the_core() {
         let mut shedding = held_at(0, &Laggards::default());
         let endless = Patience { with_all: Nanos(0), ..WITH_ALL };
-        assert!(!shedding.refuses(Nanos(1_000), endless, || true));
+        assert!(!shedding.refuses(Nanos(1_000), endless, 0, || 1));
         shedding.note_other_wait();
-        assert!(!shedding.refuses(Nanos(1_000), WITH_ALL, || true));
+        assert!(!shedding.refuses(Nanos(1_000), WITH_ALL, 0, || 1));
+    }
+
+    #[test]
+    fn the_time_of_shed_after_begins_anew_behind_an_empty_socket() {
+        let laggards = Laggards::default();
+        let mut shedding = held_at(0, &laggards);
+        shedding.note_empty_socket();
+        shedding.hold_back(Nanos(50), (WITH_ALL, &laggards), false, Unread::default);
+        let refuses = [149, 150].map(|now| shedding.refuses(Nanos(now), WITH_ALL, 0, || 1));
+        assert_eq!(refuses, [false, true]);
     }
 
     #[test]
@@ -250,7 +276,7 @@ mod tests {
         let laggards = Laggards::default();
         let mut all: Vec<_> = (0..WORKERS_MAX).map(|_| held_at(0, &laggards)).collect();
         all[0].hold_back(Nanos(1), (WITH_ALL, &laggards), false, Unread::default);
-        let ends: [fn(&mut Shedding); 2] = [Shedding::catch_up, Shedding::note_other_wait];
+        let ends = [Shedding::catch_up, Shedding::note_empty_socket, Shedding::note_other_wait];
         for end in ends {
             assert!(!laggards.are_a_crowd());
             all.push(held_at(0, &laggards));
@@ -284,8 +310,8 @@ mod tests {
         let unread = Unread { bytes: 200, may_be_full, kept_bytes: 0 };
         let mut is_refused = |time: u64| {
             let now = Nanos(start + time);
-            let refuses = shedding.refuses(now, WITH_TRAFFIC, || true);
-            shedding.note_received(1, now);
+            let refuses = shedding.refuses(now, WITH_TRAFFIC, 0, || unread.bytes);
+            shedding.note_used(1, now);
             shedding.hold_back(now, (WITH_TRAFFIC, &laggards), true, || unread);
             shedding.note_brought(Brought { requests: &requests(reads), ..Brought::default() });
             refuses
@@ -320,13 +346,13 @@ mod tests {
         for is_widened in [false, true] {
             let (mut shedding, laggards) = (Shedding::default(), Laggards::default());
             for time in [0, 100] {
-                shedding.note_received(1, Nanos(time));
+                shedding.note_used(1, Nanos(time));
                 shedding.hold_back(Nanos(time), (WITH_TRAFFIC, &laggards), true, || full);
                 let requests = &requests(&[true, false]);
                 shedding.note_brought(Brought { requests, ..Brought::default() });
             }
             assert!(!is_widened || shedding.widens(&laggards));
-            assert_eq!(shedding.refuses(Nanos(200), WITH_TRAFFIC, || true), !is_widened);
+            assert_eq!(shedding.refuses(Nanos(200), WITH_TRAFFIC, 0, || 1), !is_widened);
         }
     }
 }

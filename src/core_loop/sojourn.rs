@@ -7,13 +7,14 @@
 //! - Its requests wait long, and no less than those before them did. The queue behind a failover
 //!   shrinks.
 //! - They become more, or so many that the socket may not hold all. A pipeline that waits for its
-//!   replies never has more than its depth.
+//!   replies never has more than its depth, and all of that has come by the end of a long wait.
 //! - Others queue at a full core, or many are held back too. A few at a core that has room hold up
 //!   nobody but themselves.
 //!
 //! The wait is CoDel's *sojourn time* (RFC 8289), taken in laps: a lap begins when the connection
-//! is held back, and ends when all is received that lay on its socket then. What waits in the
-//! client is not seen, so the socket of such a connection has to be made larger.
+//! is held back, and ends when all is used up that waited then, on its socket or received. Of slow
+//! commands one receive takes enough for seconds. What waits in the client is not seen, so the
+//! socket of such a connection has to be made larger.
 //!
 //! Invariant: no wait is taken for longer than it was.
 
@@ -62,12 +63,15 @@ pub struct Brought<'a> {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Sojourn {
     lap: Lap,
+    /// Whether the lap before has shown traffic.
+    was_traffic: bool,
     /// The laps before, if they were long ones of traffic.
     long_laps: Option<LongLaps>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct LongLaps {
+    /// What waited at the start or the end of the first, whichever was more.
     first_bytes: usize,
     last_ns: u64,
 }
@@ -78,7 +82,7 @@ struct Lap {
     unread: Unread,
     /// and what is left of that.
     backlog: Backlog,
-    /// How long those of its bytes waited that were received last.
+    /// How long those of its bytes waited that were used up last.
     waited_ns: u64,
     has_read: bool,
     has_written: bool,
@@ -93,32 +97,31 @@ impl Lap {
 
 impl Sojourn {
     /// The connection is held back, with many others or not. A wait of `target` is long. Returns
-    /// whether a lap ends which has shown the connection to be traffic.
+    /// whether the last whole lap has shown the connection to be traffic.
     pub fn note_held(
         &mut self,
         (now, target): (Nanos, Nanos),
         has_company: bool,
         unread: impl FnOnce() -> Unread,
     ) -> bool {
-        let mut was_traffic = false;
         if self.lap.backlog.is_over() {
             let ended = std::mem::take(&mut self.lap);
-            was_traffic = ended.is_traffic();
-            let first_bytes =
-                self.long_laps.map_or(ended.unread.all_bytes(), |laps| laps.first_bytes);
-            self.long_laps = (was_traffic && ended.waited_ns >= target.0)
-                .then_some(LongLaps { first_bytes, last_ns: ended.waited_ns });
+            self.was_traffic = ended.is_traffic();
             self.lap.unread = unread();
-            self.lap.backlog.begin(self.lap.unread.bytes, now);
+            let most_bytes = ended.unread.all_bytes().max(self.lap.unread.all_bytes());
+            let first_bytes = self.long_laps.map_or(most_bytes, |laps| laps.first_bytes);
+            self.long_laps = (self.was_traffic && ended.waited_ns >= target.0)
+                .then_some(LongLaps { first_bytes, last_ns: ended.waited_ns });
+            self.lap.backlog.begin(self.lap.unread.all_bytes(), now);
         }
         self.lap.has_company |= has_company;
-        was_traffic
+        self.was_traffic
     }
 
-    /// So many bytes have left the socket.
+    /// So many bytes do not wait any more, neither on the socket nor received.
     #[inline]
-    pub fn note_received(&mut self, bytes: usize, now: Nanos) {
-        if !self.lap.backlog.is_over() {
+    pub fn note_used(&mut self, bytes: usize, now: Nanos) {
+        if bytes > 0 && !self.lap.backlog.is_over() {
             self.lap.waited_ns = self.lap.backlog.age(now);
             self.lap.backlog.shrink(bytes);
         }
@@ -132,14 +135,19 @@ impl Sojourn {
     }
 
     /// If the connection is part of an overload: for how long it has been served in the two laps
-    /// that show it.
-    pub fn overrun_for(&self, now: Nanos, target: Nanos) -> Option<Nanos> {
+    /// that show it. How much waits now is asked only if all else is so: each lap of an overload is
+    /// longer than the last, so that the start of the next may be seconds away.
+    pub fn overrun_for(
+        &self,
+        (now, target): (Nanos, Nanos),
+        waiting_bytes: impl FnOnce() -> usize,
+    ) -> Option<Nanos> {
         let LongLaps { first_bytes, last_ns } = self.long_laps?;
-        let (unread, age_ns) = (self.lap.unread, self.lap.backlog.age(now));
-        let has_grown = unread.all_bytes() >= first_bytes + GROWTH_BYTES_MIN.max(first_bytes / 2);
+        let age_ns = self.lap.backlog.age(now);
+        let grown_bytes = first_bytes + GROWTH_BYTES_MIN.max(first_bytes / 2);
         let is_overrun = age_ns >= last_ns.min(TARGETS_MAX * target.0)
-            && (has_grown || unread.may_be_full)
-            && self.lap.is_traffic();
+            && self.lap.is_traffic()
+            && (self.lap.unread.may_be_full || waiting_bytes() >= grown_bytes);
         is_overrun.then(|| Nanos(last_ns + age_ns))
     }
 
@@ -180,21 +188,24 @@ pub(super) mod tests {
         requests
     }
 
-    /// Runs laps of these kinds and lengths. Returns in which of them the connection is first found
-    /// overrun and for how long, and whether one was traffic.
+    /// Runs laps of these kinds and lengths, in each of which the queue goes evenly to what the next
+    /// begins with. Returns in which of them the connection is first found overrun and for how
+    /// long, and whether one was traffic.
     fn run(laps: &[(Kind, u64)]) -> (Option<(usize, u64)>, bool) {
         let (mut sojourn, mut now, mut was_traffic) = (Sojourn::default(), Nanos(0), false);
         for (number, &((reads, has_company), length)) in laps.iter().enumerate() {
             let requests = requests(reads);
             let bytes = length as usize * PACE;
             let unread = Unread { bytes, may_be_full: length >= FULL, kept_bytes: 0 };
-            for _ in 0..length {
+            let next = laps.get(number + 1).map_or(length, |&(_, next)| next);
+            for age in 1..=length {
+                let waiting = (length * (length - age) + next * age) / length;
                 was_traffic |= sojourn.note_held((now, TARGET), has_company, || unread);
                 now.0 += 1;
-                if let Some(span) = sojourn.overrun_for(now, TARGET) {
+                if let Some(span) = sojourn.overrun_for((now, TARGET), || waiting as usize * PACE) {
                     return (Some((number, span.0)), was_traffic);
                 }
-                sojourn.note_received(PACE, now);
+                sojourn.note_used(PACE, now);
                 sojourn.note_brought(Brought { requests: &requests, ..Brought::default() });
             }
         }
@@ -207,8 +218,8 @@ pub(super) mod tests {
 
     #[test]
     fn a_long_wait_is_an_overload_if_it_grows_however_slowly_or_the_socket_is_full() {
-        assert_eq!(overrun(&[30, 60, 120, 240]), Some((3, 240)));
-        assert_eq!(overrun(&[100, 110, 120, 130, 140, 150]), Some((5, 280)));
+        assert_eq!(overrun(&[30, 60, 120, 240, 480]), Some((3, 240)));
+        assert_eq!(overrun(&[100, 110, 120, 130, 140, 150, 160, 170]), Some((6, 300)));
         assert_eq!(overrun(&[900, 800]), Some((1, 1_200)), "it is far too long in any case");
     }
 
@@ -226,21 +237,26 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn a_pipeline_that_was_still_coming_when_its_first_long_wait_began_has_not_grown() {
+        assert_eq!(overrun(&[100, 450, 450, 450]), None);
+    }
+
+    #[test]
     fn a_queue_has_not_grown_by_what_was_kept_or_being_answered_before() {
-        let has_grown = |laps: [(usize, usize); 2]| {
+        let has_grown = |laps: [(usize, usize); 2], waiting_bytes| {
             let mut sojourn = Sojourn::default();
             for (now, (bytes, kept_bytes)) in [Nanos(0), TARGET].into_iter().zip(laps) {
-                sojourn.note_received(usize::MAX, now);
+                sojourn.note_used(usize::MAX, now);
                 let unread = Unread { bytes, kept_bytes, may_be_full: false };
                 sojourn.note_held((now, TARGET), true, || unread);
                 (sojourn.lap.has_read, sojourn.lap.has_written) = (true, true);
             }
-            sojourn.overrun_for(Nanos(2 * TARGET.0), TARGET).is_some()
+            sojourn.overrun_for((Nanos(2 * TARGET.0), TARGET), || waiting_bytes).is_some()
         };
-        assert!(!has_grown([(20_000, 200_000), (280_000, 0)]));
-        assert!(has_grown([(20_000, 0), (20_000, 200_000)]));
-        assert!(!has_grown([(20_000, 0), (19_999 + GROWTH_BYTES_MIN, 0)]));
-        assert!(has_grown([(20_000, 0), (20_000 + GROWTH_BYTES_MIN, 0)]));
+        assert!(!has_grown([(20_000, 200_000), (20_000, 0)], 329_999));
+        assert!(has_grown([(20_000, 0), (20_000, 200_000)], 330_000));
+        assert!(!has_grown([(20_000, 0); 2], 19_999 + GROWTH_BYTES_MIN));
+        assert!(has_grown([(20_000, 0); 2], 20_000 + GROWTH_BYTES_MIN));
     }
 
     #[test]
@@ -258,13 +274,22 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn traffic_is_known_throughout_its_second_lap_so_that_its_socket_is_made_larger_early() {
+        let (mut sojourn, byte) = (Sojourn::default(), Unread { bytes: 1, ..Unread::default() });
+        sojourn.note_held((Nanos(0), TARGET), true, || byte);
+        sojourn.note_brought(Brought { requests: &requests(TRAFFIC.0), ..Brought::default() });
+        sojourn.note_used(1, Nanos(1));
+        assert!((1..3).all(|now| sojourn.note_held((Nanos(now), TARGET), true, || byte)));
+    }
+
+    #[test]
     fn the_time_between_two_laps_is_no_wait() {
         let traffic = Lap { has_read: true, has_written: true, ..Lap::default() };
         let (mut sojourn, byte) = (Sojourn::default(), Unread { bytes: 1, ..Unread::default() });
         sojourn.note_held((Nanos(0), TARGET), true, || byte);
         sojourn.lap = Lap { backlog: sojourn.lap.backlog, has_company: true, ..traffic };
-        sojourn.note_received(1, Nanos(107));
-        sojourn.note_received(1, Nanos(500));
+        sojourn.note_used(1, Nanos(107));
+        sojourn.note_used(1, Nanos(500));
         sojourn.note_held((Nanos(1_000), TARGET), true, || byte);
         assert_eq!(sojourn.long_laps.map(|laps| laps.last_ns), Some(107));
     }

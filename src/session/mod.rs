@@ -332,6 +332,12 @@ impl Session {
         self.connection.is_at_limit()
     }
 
+    /// How many bytes at the front of the input are a request under way that takes several steps.
+    /// Those behind it wait for its end.
+    pub fn errand_bytes(&self) -> usize {
+        self.connection.errand.as_ref().map_or(0, |errand| errand.request_bytes())
+    }
+
     /// Whether requests would be taken if the client took replies.
     pub fn waits_for_client(&self) -> bool {
         self.connection.waits_for_client()

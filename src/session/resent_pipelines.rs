@@ -66,11 +66,6 @@ impl Session {
         Some(code.len() - 1)
     }
 
-    /// The request of an errand is consumed only after it is answered.
-    fn errand_bytes(&self) -> usize {
-        self.connection.errand.as_ref().map_or(0, |errand| errand.request_bytes())
-    }
-
     /// Whether anything has followed the request whose error is first in the output.
     fn has_taken_more_than_one(&self) -> bool {
         let error_bytes = self.output().iter().take_while(|&&byte| byte != b'\n').count() + 1;

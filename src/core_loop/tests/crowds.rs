@@ -17,6 +17,7 @@ use crate::core_loop::client::{Flushed, Next};
 use crate::core_loop::shedding::WORKERS_MAX;
 use crate::core_loop::table::ConnectionId;
 use crate::core_loop::turn::FollowUps;
+use crate::net::input::SCRATCH_BYTES;
 use crate::net::runtime::on_an_executor;
 
 const STEP: Nanos = Nanos(1_000_000);
@@ -190,6 +191,44 @@ fn traffic_is_shed_that_the_limits_of_its_connections_hold_back() {
         // Only so many commands that return a value are under way at once.
         let swap = b"GETDEL a-key-that-nobody-has-written\r\n".to_vec();
         assert!(Crowd::new([read(), swap], TARGET).is_shed_within(STEPS, PAIRS));
+    });
+}
+
+/// A crowd that has a pair answered in a step or two, since each begins with a WATCH. Its keys are
+/// long, so that a queue of kilobytes does not take thousands of steps.
+fn slow_crowd() -> Crowd {
+    let watch = format!("WATCH {}\r\n", "k".repeat(200)).into_bytes();
+    Crowd::new([watch, set("key", &"v".repeat(800))], TARGET)
+}
+
+#[test]
+fn traffic_of_commands_with_several_steps_is_shed_before_it_has_filled_one_receive() {
+    on_an_executor(|| async {
+        let mut crowd = slow_crowd();
+        let is_shed = (0..1_000).any(|_| {
+            let waiting = |caller: &Caller| (caller.asked - caller.answered) / 2 * crowd.pair.len();
+            assert!(crowd.callers.iter().all(|caller| waiting(caller) < SCRATCH_BYTES));
+            crowd.is_shed_within(1, 2)
+        });
+        assert!(is_shed, "nobody has fallen behind");
+        // What was received is refused too, so that the queue is gone.
+        crowd.step(|_| 0);
+        assert!(crowd.callers.iter().any(|caller| caller.answered == caller.asked));
+    });
+}
+
+#[test]
+fn a_pipeline_of_slow_commands_that_comes_in_pieces_is_no_queue_that_grows() {
+    on_an_executor(|| async {
+        let mut crowd = slow_crowd();
+        // Behind the first the sockets are large ones.
+        for _ in 0..2 {
+            for pairs in [10, 10, 300, 300] {
+                crowd.step(|_| pairs);
+            }
+            crowd.drain();
+        }
+        assert_eq!(crowd.refused(), 0);
     });
 }
 
