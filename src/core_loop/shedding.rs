@@ -341,6 +341,23 @@ mod tests {
     }
 
     #[test]
+    fn a_queue_has_grown_whether_it_lies_on_the_socket_or_was_received() {
+        let byte = Unread { bytes: 1, ..Unread::default() };
+        let queues = [(0, 1), (1 << 20, 1), (0, 1 << 20)];
+        let refuses = queues.map(|(kept_bytes, unread_bytes)| {
+            let (mut shedding, laggards) = (Shedding::default(), Laggards::default());
+            for time in [0, 100] {
+                shedding.note_used(1, Nanos(time));
+                shedding.hold_back(Nanos(time), (WITH_TRAFFIC, &laggards), true, || byte);
+                let requests = &requests(&[true, false]);
+                shedding.note_brought(Brought { requests, ..Brought::default() });
+            }
+            shedding.refuses(Nanos(200), WITH_TRAFFIC, kept_bytes, || unread_bytes)
+        });
+        assert_eq!(refuses, [false, true, true]);
+    }
+
+    #[test]
     fn waits_on_a_small_socket_do_not_count_once_it_is_larger() {
         let full = Unread { bytes: 1, may_be_full: true, kept_bytes: 0 };
         for is_widened in [false, true] {
