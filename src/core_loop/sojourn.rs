@@ -188,8 +188,8 @@ pub(super) mod tests {
         requests
     }
 
-    /// Runs laps of these kinds and lengths, in each of which the queue goes evenly to what the next
-    /// begins with. Returns in which of them the connection is first found overrun and for how
+    /// Runs laps of these kinds and lengths, in each of which the queue goes evenly to what the
+    /// next begins with. Returns in which of them the connection is first found overrun and for how
     /// long, and whether one was traffic.
     fn run(laps: &[(Kind, u64)]) -> (Option<(usize, u64)>, bool) {
         let (mut sojourn, mut now, mut was_traffic) = (Sojourn::default(), Nanos(0), false);
