@@ -340,34 +340,41 @@ mod tests {
         }
     }
 
+    /// Traffic at the start of its second lap. The first was long, and both begin with one byte.
+    fn behind_a_long_lap(may_be_full: bool, laggards: &Laggards) -> Shedding {
+        let mut shedding = Shedding::default();
+        let unread = Unread { bytes: 1, may_be_full, kept_bytes: 0 };
+        for time in [0, 100] {
+            shedding.note_used(1, Nanos(time));
+            shedding.hold_back(Nanos(time), (WITH_TRAFFIC, laggards), true, || unread);
+            let requests = &requests(&[true, false]);
+            shedding.note_brought(Brought { requests, ..Brought::default() });
+        }
+        shedding
+    }
+
     #[test]
     fn a_queue_has_grown_whether_it_lies_on_the_socket_or_was_received() {
-        let byte = Unread { bytes: 1, ..Unread::default() };
-        let queues = [(0, 1), (1 << 20, 1), (0, 1 << 20)];
-        let refuses = queues.map(|(kept_bytes, unread_bytes)| {
-            let (mut shedding, laggards) = (Shedding::default(), Laggards::default());
-            for time in [0, 100] {
-                shedding.note_used(1, Nanos(time));
-                shedding.hold_back(Nanos(time), (WITH_TRAFFIC, &laggards), true, || byte);
-                let requests = &requests(&[true, false]);
-                shedding.note_brought(Brought { requests, ..Brought::default() });
-            }
+        let refuses = [(0, 1), (1 << 20, 1), (0, 1 << 20)].map(|(kept_bytes, unread_bytes)| {
+            let mut shedding = behind_a_long_lap(false, &Laggards::default());
             shedding.refuses(Nanos(200), WITH_TRAFFIC, kept_bytes, || unread_bytes)
         });
         assert_eq!(refuses, [false, true, true]);
     }
 
     #[test]
+    fn a_refusal_goes_on_with_what_was_received_when_the_socket_is_empty() {
+        let mut shedding = held_at(0, &Laggards::default());
+        assert!(shedding.refuses(Nanos(100), WITH_ALL, 0, || 1));
+        shedding.note_empty_socket();
+        assert!(shedding.refuses(Nanos(101), WITH_ALL, 1, || 0));
+    }
+
+    #[test]
     fn waits_on_a_small_socket_do_not_count_once_it_is_larger() {
-        let full = Unread { bytes: 1, may_be_full: true, kept_bytes: 0 };
         for is_widened in [false, true] {
-            let (mut shedding, laggards) = (Shedding::default(), Laggards::default());
-            for time in [0, 100] {
-                shedding.note_used(1, Nanos(time));
-                shedding.hold_back(Nanos(time), (WITH_TRAFFIC, &laggards), true, || full);
-                let requests = &requests(&[true, false]);
-                shedding.note_brought(Brought { requests, ..Brought::default() });
-            }
+            let laggards = Laggards::default();
+            let mut shedding = behind_a_long_lap(true, &laggards);
             assert!(!is_widened || shedding.widens(&laggards));
             assert_eq!(shedding.refuses(Nanos(200), WITH_TRAFFIC, 0, || 1), !is_widened);
         }

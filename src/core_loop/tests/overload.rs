@@ -149,6 +149,16 @@ fn one_connection_that_stays_behind_with_scripts_is_refused() {
     });
 }
 
+#[test]
+fn one_connection_that_stays_behind_with_watches_is_refused() {
+    on_an_executor(|| async {
+        let shared = Plan::single().assemble().shared;
+        let (id, mut far) = open_by_hand(&shared);
+        let watches = [3, 100].map(|count| b"WATCH k\r\n".repeat(count));
+        assert_eq!(shed(&shared, (id, &mut far), watches, 103), (Next::Readable, 0));
+    });
+}
+
 /// A connection with a `shed_after` of 1,000 ns sends each of `pieces` so many nanoseconds after
 /// the last, and is read once. Returns what it waits for each time, and how much was refused.
 fn read_once_each<'a>(
