@@ -6,6 +6,7 @@
 
 mod text;
 mod trace;
+mod warnings;
 
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
@@ -14,24 +15,17 @@ use crate::events::Event;
 use crate::options::{Options, Pacing, ROWS_MAX};
 use crate::own_part::Parts;
 use crate::record::{Counts, Phase, histogram};
-use crate::second::{RATED_PART_MIN, Second, add, milliseconds, per_second};
+use crate::second::{RATED_PART_MIN, Second, add, per_second};
 use crate::shape::Shape;
 use crate::shards::ShardSummary;
 use crate::trace::Trace;
 use crate::worker::Summary;
 pub use trace::TraceSummary;
 
-/// Part of a core's time above which a thread of the generator is the bottleneck.
-/// Its time without a core counts with it.
-const BUSY_SHARE: f64 = 0.9;
-/// Part of the sends that may be late.
-const LATE_SHARE: f64 = 0.01;
 /// Points of the latency curve for each further nine.
 const CURVE_POINTS_PER_DECADE: f64 = 20.0;
 /// Shortest measurement of which the CPU time is judged, in seconds.
 const MEASURED_S_MIN: f64 = 0.5;
-/// What the warm-up left over is worth a warning if it took one part in so many of the measurement.
-const HIDDEN_PARTS: u64 = 100;
 
 /// How latencies are distributed, in nanoseconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -121,6 +115,43 @@ pub struct Setting {
 }
 
 impl Setting {
+    fn of(options: &Options) -> Setting {
+        let (pacing, shape) = match &options.pacing {
+            Pacing::Closed => ("closed", None),
+            Pacing::Open { shape, .. } => ("open", Some(shape)),
+            Pacing::Recorded { .. } => ("open", None),
+        };
+        let rate = shape.and_then(Shape::constant_rate);
+        let trace = options.trace.as_deref();
+        let changing = shape.filter(|shape| shape.constant_rate().is_none());
+        Setting {
+            addresses: options.addresses.iter().map(ToString::to_string).collect(),
+            protocol: match options.access.encryption {
+                Some(_) => format!("{}+tls", options.mode.name()),
+                None => options.mode.name().into(),
+            },
+            pacing: pacing.into(),
+            rate,
+            shape: changing.map(ToString::to_string),
+            requests: trace.map(Trace::requests).or(options.requests),
+            connections: options.connections,
+            threads: options.threads,
+            pipeline: options.pipeline(),
+            keys: trace.map_or(options.keys, |trace| trace.keys()),
+            distribution: trace
+                .map_or(options.distribution.to_string(), |_| "those of a trace".into()),
+            value_size: trace.map_or(options.value_size, |trace| trace.sizes()).to_string(),
+            read_share: trace.map_or(options.read_share, |trace| trace.read_share()),
+            read_from: match options.read_from {
+                client::ReadFrom::Leader => None,
+                client::ReadFrom::Replica => Some("replica".into()),
+                client::ReadFrom::Stale => Some("stale".into()),
+            },
+            writes: options.writes.name().into(),
+            seed: options.seed,
+        }
+    }
+
     /// The share of reads in percent, to be shown: with up to three decimals.
     pub fn read_percent(&self) -> f64 {
         (self.read_share * 1e5).round() / 1e3
@@ -403,42 +434,9 @@ impl StageSummary {
 
 impl Report {
     pub(crate) fn new(options: &Options) -> Report {
-        let (pacing, shape) = match &options.pacing {
-            Pacing::Closed => ("closed", None),
-            Pacing::Open { shape, .. } => ("open", Some(shape)),
-            Pacing::Recorded { .. } => ("open", None),
-        };
-        let rate = shape.and_then(Shape::constant_rate);
-        let trace = options.trace.as_deref();
-        let changing = shape.filter(|shape| shape.constant_rate().is_none());
         Report {
             version: env!("CARGO_PKG_VERSION").into(),
-            setting: Setting {
-                addresses: options.addresses.iter().map(ToString::to_string).collect(),
-                protocol: match options.access.encryption {
-                    Some(_) => format!("{}+tls", options.mode.name()),
-                    None => options.mode.name().into(),
-                },
-                pacing: pacing.into(),
-                rate,
-                shape: changing.map(ToString::to_string),
-                requests: trace.map(Trace::requests).or(options.requests),
-                connections: options.connections,
-                threads: options.threads,
-                pipeline: options.pipeline(),
-                keys: trace.map_or(options.keys, |trace| trace.keys()),
-                distribution: trace
-                    .map_or(options.distribution.to_string(), |_| "those of a trace".into()),
-                value_size: trace.map_or(options.value_size, |trace| trace.sizes()).to_string(),
-                read_share: trace.map_or(options.read_share, |trace| trace.read_share()),
-                read_from: match options.read_from {
-                    client::ReadFrom::Leader => None,
-                    client::ReadFrom::Replica => Some("replica".into()),
-                    client::ReadFrom::Stale => Some("stale".into()),
-                },
-                writes: options.writes.name().into(),
-                seed: options.seed,
-            },
+            setting: Setting::of(options),
             measured_s: 0.0,
             throughput: 0.0,
             all: Latency::default(),
@@ -576,22 +574,6 @@ impl Report {
         self.warnings.extend(self.hidden_stall());
     }
 
-    /// A stall that begins in the warm-up catches all that a closed loop has in flight. Then no
-    /// measured request shows it, however long it lasts.
-    fn hidden_stall(&self) -> Option<String> {
-        let usual_ns = (2 * self.all.max_ns).max(self.measured_ns / HIDDEN_PARTS);
-        let longest_ns = self.carried_ns_max.max(self.counts.carried_refused_ns_max);
-        let fate = match self.counts.carried_lost {
-            0 if longest_ns <= usual_ns => return None,
-            0 => format!("took up to {}", milliseconds(longest_ns)),
-            lost => format!("got no reply ({lost} of them)"),
-        };
-        Some(format!(
-            "requests that were under way when the warm-up ended {fate}: a stall that began there \
-             is missing from latencies and errors"
-        ))
-    }
-
     /// Nothing was answered from this time on, so it is no part of what was measured.
     fn end_measurement(&mut self, end_ns: u64) {
         let silent_ns = self.measured_end_ns.saturating_sub(end_ns);
@@ -643,123 +625,6 @@ impl Report {
             is_bottleneck: false,
             connections: summaries.iter().map(|summary| summary.connections).sum(),
         }
-    }
-
-    /// In which ways the generator, and not the servers, limited what was measured.
-    fn limits(&self) -> Vec<String> {
-        let generator = &self.generator;
-        let mut limits = Vec::new();
-        // Of a short run the CPU time is too coarse to say anything.
-        let fullest = generator.threads.iter().max_by(|left, right| {
-            let need = |thread: &ThreadUse| thread.cpu + thread.waited;
-            need(left).total_cmp(&need(right))
-        });
-        if let Some(ThreadUse { cpu, waited }) = fullest.copied()
-            && cpu + waited > BUSY_SHARE
-            && self.measured_s >= MEASURED_S_MIN
-        {
-            limits.push(format!(
-                "the load generator is the bottleneck: a thread used {:.0} % of a core and \
-                 waited {:.0} % of its time for one; use more threads or CPUs of its own, or \
-                 read the throughput as a lower bound",
-                cpu * 100.0,
-                waited * 100.0
-            ));
-        }
-        if generator.late_share > LATE_SHARE {
-            limits.push(format!(
-                "the load generator was late: {} requests ({:.1} %) were sent more than {} after \
-                 their time, on average by {}, the latest by {}; their latencies include that",
-                generator.late_sends,
-                generator.late_share * 100.0,
-                milliseconds(generator.late_after_ns),
-                milliseconds(generator.lateness_ns_mean as u64),
-                milliseconds(generator.lateness_ns_max)
-            ));
-        }
-        limits
-    }
-
-    /// Which requests are not among the latencies.
-    fn omissions(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
-        let counts = &self.counts;
-        if let Some(requests) = self.setting.requests.filter(|_| self.gave_up) {
-            // Fills come on top of a trace.
-            let ended = self.all.count - counts.fills + counts.failed() - counts.unsent;
-            warnings.push(format!(
-                "gave up after {} of {requests} requests: no more of them succeeded; what was \
-                 measured ends with the last one that did",
-                ended.min(requests)
-            ));
-        }
-        if counts.unsent > 0 {
-            warnings.push(format!(
-                "the servers did not keep up: {} requests were due and could not be sent; \
-                 latencies are those of the others and would grow with the duration",
-                counts.unsent
-            ));
-        }
-        let unanswered = counts.lost_not_done + counts.lost_unknown;
-        if unanswered > 0 {
-            warnings.push(format!(
-                "{unanswered} requests got no reply, before --timeout or the end of their \
-                 connections; latencies are those of the others, so that the longest stalls may be \
-                 missing from them"
-            ));
-        }
-        if counts.refused() > 0 {
-            warnings.push(format!(
-                "{} requests ({:.1} %) were answered with errors; throughput and latencies are \
-                 those of the others",
-                counts.refused(),
-                counts.refused() as f64 * 100.0 / (self.all.count + counts.failed()) as f64
-            ));
-        }
-        warnings
-    }
-
-    fn warn(&self) -> Vec<String> {
-        let mut warnings = self.omissions();
-        let counts = &self.counts;
-        if counts.foreign_values > 0 {
-            warnings.push(format!(
-                "{} values had a length that this run does not write: other data is loaded; \
-                 use --prefill",
-                counts.foreign_values
-            ));
-        }
-        if counts.reads > 0 && counts.hits == 0 {
-            let remedy = match &self.trace {
-                Some(_) => "use --trace-fill to write what is missing, as users of a cache do",
-                None => "use --prefill to load the keys first",
-            };
-            warnings.push(format!("no read found a value: {remedy}"));
-        }
-        if let Some(trace) = self.trace.as_ref().filter(|trace| trace.is_cut) {
-            warnings.push(format!(
-                "the trace has more than the {} requests that were read: see --trace-requests-max",
-                trace.requests
-            ));
-        }
-        if counts.codes.iter().any(|(code, _)| code == "MOVED" || code == "ASK") {
-            warnings.push("the servers redirect: use --protocol resp-cluster".into());
-        }
-        if let Some(server) = self.server_ns.as_ref().filter(|times| times.count < self.all.count) {
-            warnings.push(match server.count {
-                0 => "the servers do not say how long they have requests: they did not grant the \
-                      feature 0x000f of HELO"
-                    .into(),
-                told => format!(
-                    "only {told} of {} answers say how long their requests were in the server",
-                    self.all.count
-                ),
-            });
-        }
-        if self.all.count == 0 {
-            warnings.push("not a single request was measured".into());
-        }
-        warnings
     }
 
     /// Tells whether a row over time is long enough, beside the others, for its rates to mean
