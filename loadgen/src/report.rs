@@ -268,7 +268,7 @@ pub struct StageSummary {
     pub start_s: f64,
     /// When it ended.
     pub end_s: f64,
-    /// Requests due per second.
+    /// Requests due per second, for as long as any came due in it.
     pub offered: f64,
     /// Requests answered per second.
     pub rate: f64,
@@ -303,6 +303,7 @@ struct StageSum {
     start_ns: u64,
     end_ns: u64,
     offered: f64,
+    offered_ns: u64,
     done: u64,
     failed: u64,
     latencies: Histogram<u64>,
@@ -424,7 +425,7 @@ impl StageSummary {
         StageSummary {
             start_s: sum.start_ns.saturating_sub(start_ns) as f64 / 1e9,
             end_s: sum.end_ns.saturating_sub(start_ns) as f64 / 1e9,
-            offered: sum.offered * 1e9 / length_ns.max(1) as f64,
+            offered: sum.offered * 1e9 / sum.offered_ns.max(1) as f64,
             rate: per_second(sum.done, length_ns),
             latency: Latency::of(&sum.latencies),
             failed: sum.failed,
@@ -513,6 +514,7 @@ impl Report {
                 start_ns: second.start_ns,
                 end_ns: second.start_ns,
                 offered: 0.0,
+                offered_ns: 0,
                 done: 0,
                 failed: 0,
                 latencies: histogram(),
@@ -525,6 +527,7 @@ impl Report {
         if second.phase == Phase::Measured {
             sum.end_ns = second.start_ns + second.length_ns;
             sum.offered += second.offered.unwrap_or(0.0);
+            sum.offered_ns += second.offered_ns;
             sum.done += second.done();
         }
     }
@@ -744,6 +747,7 @@ mod tests {
             }
             let mut second = Second::merge(&[&interval], SystemTime::UNIX_EPOCH).expect("a second");
             second.offered = Some(if number == 0 { 1000.0 } else { 0.0 });
+            second.offered_ns = if number == 0 { SECOND_NS } else { 0 };
             report.add(&second, stage);
         }
         report.finish(&[Summary { measured_ns: 3 * SECOND_NS, ..summary(SECOND_NS, 0) }]);

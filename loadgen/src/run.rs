@@ -431,6 +431,16 @@ impl Due {
         }
     }
 
+    /// From when on no more requests come due.
+    fn end_ns(&self) -> u64 {
+        match self {
+            Due::Shaped { profile, requests } => profile.time_for_ns(*requests),
+            Due::Recorded { trace, start_ns, speed } => {
+                start_ns.saturating_add((trace.length_s() * 1e9 / speed) as u64)
+            }
+        }
+    }
+
     /// The stage of the load that a time lies in.
     fn stage_at(&self, at_ns: u64) -> usize {
         match self {
@@ -547,9 +557,12 @@ impl Collector<'_> {
     fn place(&mut self, second: &mut Second) -> usize {
         let Some(due) = &self.due else { return 0 };
         let (start_ns, end_ns) = (second.start_ns, second.start_ns + second.length_ns);
-        second.offered = match second.phase {
-            Phase::Drain => Some(0.0),
-            _ => Some(due.before(end_ns) - due.before(start_ns)),
+        (second.offered, second.offered_ns) = match second.phase {
+            Phase::Drain => (Some(0.0), 0),
+            _ => (
+                Some(due.before(end_ns) - due.before(start_ns)),
+                end_ns.min(due.end_ns()).saturating_sub(start_ns),
+            ),
         };
         // What is left to do at the end of the last stage still belongs to it.
         if second.phase != Phase::Drain {

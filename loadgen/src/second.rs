@@ -24,6 +24,8 @@ pub struct Second {
     pub length_ns: u64,
     /// Requests that were due in it, if the loop is open. Of random arrivals it is their mean.
     pub offered: Option<f64>,
+    /// For how much of it they came due: not for all, once their number or their trace is used up.
+    pub offered_ns: u64,
     /// Latencies of the reads that ended in it, in nanoseconds.
     pub reads: Histogram<u64>,
     /// Latencies of the writes that ended in it, in nanoseconds.
@@ -52,6 +54,7 @@ impl Second {
             start: zero,
             length_ns: 0,
             offered: None,
+            offered_ns: 0,
             reads: first.reads.clone(),
             writes: first.writes.clone(),
             carried: first.carried.clone(),

@@ -245,6 +245,12 @@ impl Profile {
         begun.saturating_sub(1)
     }
 
+    /// The time before which so many requests are due.
+    pub fn time_for_ns(&self, requests: f64) -> u64 {
+        let piece = self.pieces.iter().find(|piece| requests <= piece.end);
+        piece.map_or(u64::MAX, |piece| piece.due_ns(requests).round() as u64)
+    }
+
     /// How many requests are due before a time.
     pub fn due_before(&self, at_ns: u64) -> f64 {
         let piece = self.piece(self.piece_at(at_ns));
@@ -319,5 +325,7 @@ mod tests {
         assert_eq!((profile.stage_at(0), profile.stage_at(4 * second)), (0, 1));
         let piece = profile.piece(1);
         assert_eq!(piece.due_ns(3000.0), 4e9);
+        let times_ns = [1000.0, 3000.0, 7000.0, f64::INFINITY].map(|due| profile.time_for_ns(due));
+        assert_eq!(times_ns, [2 * second, 4 * second, 5 * second, u64::MAX]);
     }
 }

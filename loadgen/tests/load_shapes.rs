@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use loadgen::{Arrivals, Mode, Options, Pacing};
+use loadgen::{Arrivals, Mode, Options, Pacing, Trace};
 use servers::{Act, Server, Store, is_probe, measure, options, settled};
 
 #[test]
@@ -71,8 +71,27 @@ fn a_last_stage_offers_what_was_due_in_it_also_where_its_last_reply_is_lost() {
             ..options(&server, mode)
         });
         let [stage] = &report.stages[..] else { panic!("{:?}", report.stages) };
-        let offered = stage.offered * (stage.end_s - stage.start_s);
-        assert!((offered - 200.0).abs() < 2.0 && report.failed() > 0, "{mode:?}: {stage:?}");
+        assert!((stage.offered - 1000.0).abs() < 1.0 && report.failed() > 0, "{mode:?}: {stage:?}");
+    }
+}
+
+#[test]
+fn a_stage_offers_its_rate_also_where_its_backlog_outlasts_the_last_request_due() {
+    let store = Store::default();
+    let server = Server::new(move |arguments| Act::Say(store.reply(arguments)));
+    let lines = "0,a,1,get\n".repeat(2000);
+    let trace = Arc::new(Trace::read(lines.as_bytes(), "t", 2000).expect("a trace"));
+    for (requests, trace) in [(Some(2000), None), (None, Some(trace))] {
+        // All are due within 200 µs, which no server keeps up with.
+        let shape = "steps:10M,1@1h".parse().expect("a shape");
+        let report = measure(Options {
+            pacing: Pacing::Open { shape, arrivals: Arrivals::Constant },
+            requests,
+            trace,
+            ..options(&server, Mode::Resp)
+        });
+        let [stage] = &report.stages[..] else { panic!("{:?}", report.stages) };
+        assert!((stage.offered - 1e7).abs() < 1e3, "{requests:?}: {stage:?}");
     }
 }
 
