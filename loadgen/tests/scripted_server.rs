@@ -315,6 +315,20 @@ fn a_read_that_fails_is_never_unknown() {
 }
 
 #[test]
+fn wrong_values_that_are_missing_from_the_latencies_are_warned_of() {
+    let reads = AtomicU64::new(0);
+    let server = Server::new(move |arguments| {
+        let is_wrong = !is_probe(arguments) && reads.fetch_add(1, Ordering::Relaxed) < 25;
+        Act::Say(if is_wrong { bulk(&[b'x'; 64]) } else { b"$-1\r\n".to_vec() })
+    });
+    let base = Options { read_share: 1.0, requests: Some(100), ..options(&server, Mode::Resp) };
+    let report = measure(Options { verify: true, ..base });
+    assert_eq!((report.errors.protocol, report.all.count), (25, 75));
+    let is_told = |text: &String| text.starts_with("25 requests (25.0 %) had a wrong reply");
+    assert!(report.warnings.iter().any(is_told), "{:?}", report.warnings);
+}
+
+#[test]
 fn wrong_values_are_found_where_asked_and_other_data_is_mentioned() {
     let server = Server::new(|_| Act::Say(bulk(&[b'x'; 64])));
     let base = Options { read_share: 1.0, requests: Some(100), ..options(&server, Mode::Resp) };

@@ -75,12 +75,22 @@ impl Report {
                  missing from them"
             ));
         }
+        let percent = |part: u64| part as f64 * 100.0 / (self.all.count + counts.failed()) as f64;
         if counts.refused() > 0 {
             warnings.push(format!(
                 "{} requests ({:.1} %) were answered with errors; throughput and latencies are \
                  those of the others",
                 counts.refused(),
-                counts.refused() as f64 * 100.0 / (self.all.count + counts.failed()) as f64
+                percent(counts.refused())
+            ));
+        }
+        if counts.malformed > 0 {
+            warnings.push(format!(
+                "{} requests ({:.1} %) had a wrong reply: malformed, of another kind, or with \
+                 --verify not the value that this run writes; throughput and latencies are those \
+                 of the others",
+                counts.malformed,
+                percent(counts.malformed)
             ));
         }
         warnings
