@@ -29,6 +29,9 @@ pub const TRACE_KEY_BYTES_MAX: usize = 250;
 
 /// Records of a chunk: 1.5 MiB.
 const CHUNK_RECORDS: usize = 1 << 16;
+/// Most requests that are counted behind a cut. A trace without times is all one second, and may
+/// come through a pipe that never ends.
+const COUNTED_REQUESTS_MAX: usize = 10_000_000;
 /// Nanoseconds of a second.
 const SECOND_NS: u64 = 1_000_000_000;
 
@@ -115,10 +118,14 @@ impl Trace {
         let mut numbers = HashTable::new();
         let mut times = Timestamps::default();
         let mut requests = Requests::new(input);
+        let mut cut_off = 0;
         while let Some(request) = requests.next_request().transpose() {
             // What lies behind the cut need not be right: a copy may end within a line.
             if trace.requests >= requests_max.min(TRACE_REQUESTS_MAX) {
                 trace.is_cut = true;
+                if times.are_whole && request.is_ok_and(|next| next.timestamp_s == times.latest_s) {
+                    cut_off = 1 + count_at(&mut requests, times.latest_s);
+                }
                 break;
             }
             let request = request?;
@@ -136,7 +143,7 @@ impl Trace {
             return Err(CsvError::Empty);
         }
         if times.are_whole {
-            trace.spread();
+            trace.spread(cut_off);
         }
         Ok(trace)
     }
@@ -190,16 +197,18 @@ impl Trace {
         }
     }
 
-    /// Spreads the requests of each second evenly over it.
-    fn spread(&mut self) {
+    /// Spreads the requests of each second evenly over it. The last one keeps room for those that
+    /// were `cut_off`, or it would be replayed more slowly than it was recorded.
+    fn spread(&mut self, cut_off: u64) {
         let mut first = 0;
         while let Some(second_ns) = self.record_at(first).map(|record| record.due_ns) {
             let in_second = |position: &u64| {
                 self.record_at(*position).is_some_and(|record| record.due_ns == second_ns)
             };
             let count = (first..).take_while(in_second).count() as u64;
+            let places = if first + count == self.requests { count + cut_off } else { count };
             for number in 0..count {
-                let offset_ns = u128::from(SECOND_NS) * u128::from(number) / u128::from(count);
+                let offset_ns = u128::from(SECOND_NS) * u128::from(number) / u128::from(places);
                 if let Some(record) = self.record_at_mut(first + number) {
                     record.due_ns = record.due_ns.saturating_add(offset_ns as u64);
                 }
@@ -276,6 +285,13 @@ impl Trace {
         // Every chunk but the last one is full.
         ((whole * CHUNK_RECORDS + rest) as u64).min(self.requests)
     }
+}
+
+/// How many of the next requests have this timestamp, up to the first line that is wrong.
+fn count_at(requests: &mut Requests<impl BufRead>, timestamp_s: f64) -> u64 {
+    let timestamps_s = std::iter::from_fn(|| Some(requests.next_request().ok()??.timestamp_s));
+    let same = timestamps_s.take_while(|next_s| *next_s == timestamp_s);
+    same.take(COUNTED_REQUESTS_MAX).count() as u64
 }
 
 /// The chunk of a position, and the place in it.
@@ -401,6 +417,20 @@ mod tests {
             assert_eq!((trace.requests(), trace.is_cut()), (requests, is_cut));
         }
         assert!(read(&format!("{lines}3,d"), 3).expect("the torn line is left out").is_cut());
+    }
+
+    #[test]
+    fn a_second_that_is_cut_keeps_its_pace() {
+        let lines = format!("{}{}", "5,a,1,get\n".repeat(2), "6,a,1,get\n".repeat(4));
+        for behind in ["", "7,a,1,get\n6,a,1,get\n", "6,torn"] {
+            for requests_max in 1..=6 {
+                let trace = read(&format!("{lines}{behind}"), requests_max).expect("a trace");
+                let records = (0..).map_while(|position| trace.record_at(position));
+                let due_ms: Vec<u64> = records.map(|record| record.due_ns / 1_000_000).collect();
+                let expected_ms = &[0, 500, 1000, 1250, 1500, 1750][..requests_max as usize];
+                assert_eq!(due_ms, expected_ms, "{behind}");
+            }
+        }
     }
 
     #[test]
