@@ -392,6 +392,8 @@ pub struct Report {
     start_ns: Option<u64>,
     #[serde(skip)]
     stage_sums: Vec<StageSum>,
+    #[serde(skip)]
+    rows_dropped: u64,
 }
 
 impl SecondSummary {
@@ -473,6 +475,7 @@ impl Report {
             carried_ns_max: 0,
             start_ns: None,
             stage_sums: Vec::new(),
+            rows_dropped: 0,
         }
     }
 
@@ -481,6 +484,8 @@ impl Report {
         let start_ns = *self.start_ns.get_or_insert(second.start_ns);
         if self.seconds.len() < ROWS_MAX {
             self.seconds.push(SecondSummary::of(second, start_ns));
+        } else {
+            self.rows_dropped += 1;
         }
         if second.phase == Phase::Warmup {
             return;
@@ -770,6 +775,20 @@ mod tests {
         let rated: Vec<bool> = report.seconds.iter().map(has_rate).collect();
         assert_eq!(rated, [true, true, false]);
         assert_eq!(report.render_over_time().matches("5144").count(), 1);
+    }
+
+    #[test]
+    fn rows_beyond_the_limit_are_warned_of_and_their_requests_still_count() {
+        let mut report = report(&[summary(1000, 0)], &second());
+        report.seconds = vec![report.seconds[0].clone(); ROWS_MAX - 1];
+        let more = Second::merge(&[&second()], SystemTime::UNIX_EPOCH).expect("a second");
+        for (requests, is_cut) in [(2000, false), (3000, true)] {
+            report.add(&more, 0);
+            report.finish(&[summary(1000, 0)]);
+            assert_eq!((report.seconds.len(), report.all.count), (ROWS_MAX, requests));
+            let said = report.warnings.iter().any(|text| text.contains("first 86400 rows"));
+            assert_eq!(said, is_cut, "{:?}", report.warnings);
+        }
     }
 
     #[test]

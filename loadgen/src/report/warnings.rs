@@ -1,6 +1,7 @@
 //! What to keep in mind when reading the figures of a report.
 
 use super::{MEASURED_S_MIN, Report, ThreadUse};
+use crate::options::ROWS_MAX;
 use crate::second::milliseconds;
 
 /// Part of a core's time above which a thread of the generator is the bottleneck.
@@ -132,6 +133,13 @@ impl Report {
                     self.all.count
                 ),
             });
+        }
+        if self.rows_dropped > 0 {
+            warnings.push(format!(
+                "only the first {ROWS_MAX} rows over time are kept, and {} are missing; the other \
+                 figures are of the whole run: use a longer --interval",
+                self.rows_dropped
+            ));
         }
         if self.all.count == 0 {
             warnings.push("not a single request was measured".into());
