@@ -296,9 +296,7 @@ impl Options {
         wrong(rows > ROWS_MAX as u128, "interval: more than 86400 rows")?;
         if let Pacing::Open { shape, .. } = &self.pacing {
             shape.check().map_err(|text| format!("shape: {text}"))?;
-            let never = matches!((shape, self.duration), (Shape::Spike { from, .. }, Some(duration))
-                if *from >= duration);
-            wrong(never, "shape: the spike begins after the end of the run; see duration")?;
+            self.check_spike(shape)?;
         }
         let request_bytes = (self.value_size.max + prefix.len() + 128) as u64;
         let bytes = u64::from(self.connections) * u64::from(pipeline) * request_bytes;
@@ -311,6 +309,21 @@ impl Options {
 }
 
 impl Options {
+    /// Says what ends the run before its spike.
+    fn check_spike(&self, shape: &Shape) -> Result<(), String> {
+        let Shape::Spike { base, from, .. } = *shape else { return Ok(()) };
+        let is_used_up = |requests: u64, by: Duration| requests as f64 <= base * by.as_secs_f64();
+        // The warm-up replays the beginning of a trace, but is no part of a number of requests.
+        let replayed = self.warmup.saturating_add(from);
+        let reason = match (self.duration, self.requests, &self.trace) {
+            (Some(duration), ..) if duration <= from => "duration",
+            (_, Some(requests), _) if is_used_up(requests, from) => "requests",
+            (.., Some(trace)) if is_used_up(trace.requests(), replayed) => "trace",
+            _ => return Ok(()),
+        };
+        Err(format!("shape: the spike begins after the end of the run; see {reason}"))
+    }
+
     /// Says what etcd has no counterpart of.
     fn check_etcd(&self) -> Result<(), String> {
         let wrong = |condition: bool, text: &str| {
@@ -390,6 +403,27 @@ mod tests {
         }
         assert_eq!(Options { trace: week, ..speed(10.0) }.check(), Ok(()));
         assert_eq!(Options { trace: back, ..base.clone() }.check(), Ok(()));
+    }
+
+    #[test]
+    fn a_spike_behind_the_last_request_is_refused() {
+        let address: Address = "127.0.0.1:1".parse().expect("an address");
+        let shape = "spike:2,50@10s-11s".parse().expect("a shape");
+        let base = Options {
+            pacing: Pacing::Open { shape, arrivals: Arrivals::Constant },
+            duration: None,
+            warmup: Duration::from_secs(5),
+            ..Options::new(vec![address], Mode::Resp)
+        };
+        let counted = |requests| Options { requests: Some(requests), ..base.clone() };
+        // The warm-up uses up a part of a trace, and none of a number.
+        let replayed =
+            |lines| Options { trace: trace(&"0,a,1,get\n".repeat(lines)), ..base.clone() };
+        for (short, enough) in [(counted(20), counted(21)), (replayed(30), replayed(31))] {
+            let error = short.check().expect_err("no spike");
+            assert!(error.starts_with("shape: the spike begins after"), "{error}");
+            assert_eq!(enough.check(), Ok(()));
+        }
     }
 
     #[test]
