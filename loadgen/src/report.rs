@@ -394,6 +394,8 @@ pub struct Report {
     stage_sums: Vec<StageSum>,
     #[serde(skip)]
     rows_dropped: u64,
+    #[serde(skip)]
+    idle_servers: Vec<String>,
 }
 
 impl SecondSummary {
@@ -476,6 +478,7 @@ impl Report {
             start_ns: None,
             stage_sums: Vec::new(),
             rows_dropped: 0,
+            idle_servers: warnings::idle_servers(options),
         }
     }
 
@@ -806,6 +809,25 @@ mod tests {
         assert_eq!(Report::from_json(&search).expect("a report").all, report.all);
         for wrong in ["", "[]", "{}", "{\"trials\": []}"] {
             assert!(Report::from_json(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn servers_without_a_connection_are_named() {
+        let addresses = ["a:1", "b:1", "c:1", "a:1"].map(|text| text.parse().expect("an address"));
+        for (mode, connections, idle) in [
+            (Mode::Resp, 1, Some("b:1, c:1")),
+            (Mode::Etcd, 2, Some("c:1")),
+            (Mode::Resp, 3, None),
+            (Mode::Resp, 50, None),
+            (Mode::RespCluster, 1, None),
+        ] {
+            let options = Options { connections, ..Options::new(addresses.to_vec(), mode) };
+            let mut report = Report::new(&options);
+            report.finish(&[]);
+            let mut warnings = report.warnings.iter();
+            let said = warnings.find_map(|text| text.split_once(" got no load"));
+            assert_eq!(said.map(|(servers, _)| servers), idle, "{mode:?}, {connections}");
         }
     }
 

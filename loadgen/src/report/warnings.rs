@@ -1,7 +1,7 @@
 //! What to keep in mind when reading the figures of a report.
 
 use super::{MEASURED_S_MIN, Report, ThreadUse};
-use crate::options::ROWS_MAX;
+use crate::options::{Mode, Options, ROWS_MAX};
 use crate::second::milliseconds;
 
 /// Part of a core's time above which a thread of the generator is the bottleneck.
@@ -11,6 +11,16 @@ const BUSY_SHARE: f64 = 0.9;
 const LATE_SHARE: f64 = 0.01;
 /// What the warm-up left over is worth a warning if it took one part in so many of the measurement.
 const HIDDEN_PARTS: u64 = 100;
+
+/// The servers that no connection is left for. In a cluster every leader gets one anyway.
+pub(super) fn idle_servers(options: &Options) -> Vec<String> {
+    match options.addresses.split_at_checked(options.connections as usize) {
+        Some((used, rest)) if options.mode != Mode::RespCluster => {
+            rest.iter().filter(|address| !used.contains(address)).map(ToString::to_string).collect()
+        }
+        _ => Vec::new(),
+    }
+}
 
 impl Report {
     /// In which ways the generator, and not the servers, limited what was measured.
@@ -100,6 +110,12 @@ impl Report {
     pub(super) fn warn(&self) -> Vec<String> {
         let mut warnings = self.omissions();
         let counts = &self.counts;
+        if !self.idle_servers.is_empty() {
+            warnings.push(format!(
+                "{} got no load: use at least as many --connections as there are addresses",
+                self.idle_servers.join(", ")
+            ));
+        }
         if counts.foreign_values > 0 {
             warnings.push(format!(
                 "{} values had a length that this run does not write: other data is loaded; \
