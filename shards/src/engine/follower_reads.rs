@@ -200,6 +200,11 @@ impl FollowerReads {
         self.held_bytes
     }
 
+    /// Whether the last read has come in this turn: no question was asked for it yet.
+    pub fn is_gathering(&self) -> bool {
+        self.pending.back().is_some_and(|pending| pending.stage == Stage::Gathering)
+    }
+
     /// Whether nobody waits.
     pub fn is_empty(&self) -> bool {
         self.pending.is_empty()

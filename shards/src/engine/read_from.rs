@@ -65,6 +65,11 @@ impl Core {
             ReadFrom::Leader => None,
             ReadFrom::Replica => {
                 let replica = self.replica_mut(shard)?;
+                // The first read of a turn decides for the others: they share its question, and go
+                // to the leader with it if this replica follows none by then.
+                if replica.gathers_as_follower() {
+                    return Some(replica.submit_as_follower(parcel));
+                }
                 // Behind any write a read would wait here for ticks, and go to the leader then.
                 let (leader, is_late) = (replica.follows()?, replica.is_late());
                 let is_held_up = is_late || replica.is_installing() || self.journal.is_stalled();

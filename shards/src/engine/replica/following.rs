@@ -43,7 +43,12 @@ impl Replica {
         follows.then(|| leader.node())
     }
 
-    /// Takes a read while it [`follows`](Self::follows).
+    /// Whether it has taken a read as a follower in this turn.
+    pub fn gathers_as_follower(&self) -> bool {
+        self.follower_reads.is_gathering()
+    }
+
+    /// Takes a read while it [`follows`](Self::follows), or has in this turn.
     pub fn submit_as_follower(&mut self, parcel: &Parcel<'_>) -> Result<(), Status> {
         if self.follower_reads.held_bytes() + parcel.command.len() > GATHERED_BYTES_MAX {
             return Err(Status::Overloaded);
