@@ -498,8 +498,8 @@ impl Client {
             // A connection of a pool is never idle, and has had the longest reply at some time.
             self.session.shrink();
         }
-        let waits_for_client =
-            !self.is_blocked && self.session.wants_input() && self.standing != Standing::Queued;
+        let waits_for_core = self.is_blocked || self.is_listed || self.standing == Standing::Queued;
+        let waits_for_client = !waits_for_core && self.session.wants_input();
         if !waits_for_client || (self.input.is_empty() && !self.session.is_within_request()) {
             self.progress_second = now_second;
             self.progress_bytes = 0;

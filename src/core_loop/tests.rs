@@ -10,6 +10,7 @@ mod messages;
 mod overload;
 mod resent_pipelines;
 mod scripts;
+mod single_requests;
 mod watches;
 
 use std::io::{Read, Write};

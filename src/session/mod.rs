@@ -374,6 +374,11 @@ impl Session {
         self.connection.pause(now)
     }
 
+    /// Whether it takes input at all, now or later.
+    pub fn is_open(&self) -> bool {
+        self.connection.is_open()
+    }
+
     /// Whether to close the connection as soon as [`output`](Self::output) has been sent.
     pub fn is_closing(&self) -> bool {
         self.connection.is_closing()

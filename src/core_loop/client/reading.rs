@@ -80,7 +80,7 @@ impl Client {
         );
         self.standing = match next {
             Next::Share => Standing::Queued,
-            _ if asked > 0 && (next == Next::Again || self.is_blocked) => Standing::Behind,
+            _ if asked > 0 && (next == Next::Again || self.has_kept_much()) => Standing::Behind,
             _ if asked >= MANY_REQUESTS => Standing::Demanding,
             _ if asked == 0 && self.standing == Standing::Demanding => Standing::Demanding,
             _ if asked > 0 || next == Next::Readable => Standing::Even,
@@ -93,6 +93,12 @@ impl Client {
         });
         self.note_wait(next, lent);
         next
+    }
+
+    /// Whether more of what it has received waits than one short request of several steps, which
+    /// stays in the input until it is done.
+    fn has_kept_much(&self) -> bool {
+        self.is_blocked && self.input.len() > self.session.errand_bytes().min(SMALL_BYTES)
     }
 
     /// Makes the socket larger, unless it is or too many are.
@@ -296,10 +302,12 @@ impl Client {
         }
     }
 
-    /// Whether requests wait until the client takes replies, for which the socket has no room. It
-    /// may be busy with sending the rest of those requests.
+    /// Whether requests, or the connection's end, wait until the client takes replies, for which
+    /// the socket has no room. It may be busy with sending the rest of its requests.
     pub(super) fn may_be_deadlocked(&self) -> bool {
-        self.is_sending && self.is_client_slow()
+        self.is_sending
+            && (self.session.waits_for_client() || !self.session.is_open())
+            && !self.stream.has_room()
     }
 
     /// Takes input off the socket without looking at it.

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use proto::notes::{Call, Round, Task};
 use shards::ids::{Address, CoreIndex, NodeId};
 
-use super::{Plan, open_by_hand, wait_until};
+use super::{Plan, open_by_hand, set, wait_until};
 use crate::core_loop::client::{Next, serve_client};
 use crate::core_loop::messages::PATIENCE;
 use crate::core_loop::state::State;
@@ -139,6 +139,29 @@ fn who_publishes_by_a_script_is_held_back_as_others_are() {
             assert_eq!(shared.read_client(id), next, "{script}");
         });
     }
+}
+
+#[test]
+fn a_publisher_that_is_held_back_within_a_request_is_not_closed_for_the_wait() {
+    on_an_executor(move || async move {
+        let shared = Plan::single().assemble().shared;
+        let (id, mut far) = open_by_hand(&shared);
+        let stream = shared.state.borrow().clients.get(id).expect("it is open").stream();
+        stream.widen(1 << 20);
+        let begun = [b"PUBLISH c m\r\n", &set("k", &"v".repeat(300_000))[..100_000]].concat();
+        far.write_all(&begun).expect("sent");
+        wait_until("it has arrived", || stream.unread_bytes() == begun.len());
+        shared.read_client(id);
+        {
+            let state = &mut *shared.state.borrow_mut();
+            state.pubsub.exchange.begin(state.now.monotonic, 9 << 20, Vec::new());
+        }
+        assert_eq!(shared.read_client(id), Next::Resumed);
+        let state = &mut *shared.state.borrow_mut();
+        let began = state.now_second();
+        let client = state.clients.get_mut(id).expect("it is open");
+        assert_eq!((0..1_000).find(|seconds| client.check_progress(began + seconds, false)), None);
+    });
 }
 
 #[test]

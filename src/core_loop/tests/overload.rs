@@ -11,7 +11,7 @@ use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, StreamOwned};
 use shards::ids::Nanos;
 
-use super::{Plan, expect, get, open_by_hand, open_protected, set, wait_until};
+use super::{Plan, bulk, expect, get, open_by_hand, open_protected, set, wait_until};
 use crate::core_loop::Shared;
 use crate::core_loop::client::Next;
 use crate::core_loop::shedding::Shedding;
@@ -396,6 +396,39 @@ fn requests_are_taken_off_a_socket_only_once_it_has_no_room_for_replies() {
             is_held
         });
         assert_eq!(stream.taken_bytes(0), 0, "what is held would be counted off twice");
+    });
+}
+
+#[test]
+fn who_writes_on_before_he_reads_gets_his_replies_although_his_input_has_been_ended() {
+    const READS: usize = 500;
+    on_an_executor(|| async {
+        let shared = Plan::single().assemble().shared;
+        let (id, mut far) = open_by_hand(&shared);
+        let stream = shared.state.borrow().clients.get(id).expect("it is open").stream();
+        let step = || {
+            while shared.read_client(id) == Next::Again {}
+            shared.state.borrow_mut().turn(&mut FollowUps::default());
+            shared.state.borrow_mut().flush_client_rest(id, true);
+        };
+        let value = "v".repeat(20_000);
+        far.write_all(&[set("k", &value), get("k").repeat(READS)].concat()).expect("written");
+        wait_until("the replies find no room", || {
+            step();
+            !stream.has_room()
+        });
+        shared.state.borrow_mut().clients.get_mut(id).expect("it is open").end_input();
+        // More than the buffers of the sockets hold.
+        let rest = get("k").repeat(1 << 20);
+        let client = std::thread::spawn(move || {
+            far.write_all(&rest).expect("all is taken");
+            expect(&mut far, &[&b"+OK\r\n"[..], &bulk(&value)].concat());
+        });
+        wait_until("the client has come to read", || {
+            step();
+            client.is_finished()
+        });
+        client.join().expect("it has its replies");
     });
 }
 
