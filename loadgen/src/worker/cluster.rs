@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use client::{Address, ClusterMap, Redirect, RedirectScope};
 
-use super::routes::{Endpoint, PARKED_MAX, count_standstill, find_or_add};
+use super::routes::{Endpoint, PARKED_MAX, count_standstill};
 use super::{CONNECT_NS_MAX, Worker};
 use crate::arrivals::Schedules;
 use crate::connection::{Connection, Flight, Purpose, State};
@@ -270,12 +270,12 @@ impl<W: Wire> Worker<W> {
         if flight.redirects >= REDIRECTS_MAX {
             return self.sink.refused(flight, refusal, now_ns);
         }
-        let Some(endpoint) = find_or_add(&redirect.address, &mut self.endpoints) else {
+        let Some(routes) = &mut self.routes else { return };
+        let Some(endpoint) = routes.find_or_add(&redirect.address, &mut self.endpoints) else {
             return self.sink.refused(flight, refusal, now_ns);
         };
         flight.redirects += 1;
         self.sink.record.counts().redirects += 1;
-        let Some(routes) = &mut self.routes else { return };
         match redirect.scope {
             RedirectScope::Moved => {
                 routes.moved(redirect.slot, endpoint);

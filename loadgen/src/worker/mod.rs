@@ -15,6 +15,7 @@ mod exchange;
 mod issue;
 mod replay;
 mod reserve;
+mod resolver;
 mod routes;
 mod sink;
 
@@ -41,7 +42,7 @@ use crate::shards::{Division, Shards};
 use crate::wire::Wire;
 use crate::workload::Workload;
 use exchange::Exchange;
-use routes::{Endpoint, Routes, find_or_add};
+use routes::{Endpoint, Routes};
 use sink::{Check, Failures, Redirects, Sink};
 
 /// How often the loop looks after timeouts, reconnections and the end.
@@ -287,12 +288,12 @@ impl<W: Wire> Worker<W> {
             lines,
         };
         worker.add_connections();
-        if worker.routes.is_some() {
-            worker.divide_connections();
+        if let Some(routes) = &mut worker.routes {
             // They are asked for the map when no leader answers.
             for address in &worker.options.addresses {
-                find_or_add(address, &mut worker.endpoints);
+                routes.find_or_add(address, &mut worker.endpoints);
             }
+            worker.divide_connections();
         }
         Ok(worker)
     }

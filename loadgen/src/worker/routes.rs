@@ -13,6 +13,7 @@ use std::net::SocketAddr;
 
 use client::{Address, ClusterMap, ReadFrom};
 
+use super::resolver::Resolver;
 use crate::connection::{Flight, Purpose};
 use crate::shards::UNAVAILABLE_NS_MIN;
 use crate::workload::Kind;
@@ -48,7 +49,11 @@ impl Endpoint {
     /// A server without connections.
     pub fn new(address: Address) -> io::Result<Endpoint> {
         let socket = address.resolve()?;
-        Ok(Endpoint {
+        Ok(Endpoint::at(address, socket))
+    }
+
+    fn at(address: Address, socket: SocketAddr) -> Endpoint {
+        Endpoint {
             address,
             is_leaderless: false,
             socket,
@@ -58,7 +63,7 @@ impl Endpoint {
             parked: VecDeque::new(),
             parked_since_ns: 0,
             leads: false,
-        })
+        }
     }
 
     /// Parks a request: last, or if it `goes_first`, ahead of those that were only drawn. The
@@ -102,6 +107,7 @@ pub(super) struct Routes {
     /// slot would not stay in the processor's cache.
     readers: Vec<Vec<u16>>,
     read_from: ReadFrom,
+    resolver: Resolver,
     /// Which of them is next.
     reader_turn: usize,
     /// How many reads that one has had.
@@ -130,6 +136,7 @@ impl Routes {
             readers_of_slot: Vec::new(),
             readers: Vec::new(),
             read_from,
+            resolver: Resolver::new(),
             reader_turn: 0,
             reads_in_turn: 0,
             homeless: VecDeque::new(),
@@ -153,20 +160,21 @@ impl Routes {
             self.readers_of_slot.clear();
             for slot in 0..proto::slot::SLOTS {
                 if slot == 0 || map.holders(slot) != map.holders(slot - 1) {
-                    self.readers.push(readers(map, slot, &mut endpoint_of_server, endpoints));
+                    let holders = self.holders(map, slot, &mut endpoint_of_server, endpoints);
+                    self.readers.push(holders);
                 }
                 self.readers_of_slot.push((self.readers.len() - 1) as u16);
             }
         }
-        for (slot, owner) in (0u16..).zip(self.owner_of_slot.iter_mut()) {
-            *owner = NOBODY;
+        self.owner_of_slot.fill(NOBODY);
+        for slot in 0..proto::slot::SLOTS {
             let Some(server) = map.leader(slot).map(usize::from) else { continue };
             let Some(known) = endpoint_of_server.get_mut(server) else { continue };
             let index = *known.get_or_insert_with(|| {
-                map.servers().get(server).and_then(|address| find_or_add(address, endpoints))
+                map.servers().get(server).and_then(|address| self.find_or_add(address, endpoints))
             });
             if let Some(index) = index {
-                *owner = index;
+                self.owner_of_slot[usize::from(slot)] = index;
                 if let Some(endpoint) = endpoints.get_mut(usize::from(index)) {
                     endpoint.leads = true;
                 }
@@ -214,45 +222,47 @@ impl Routes {
         }
         self.map_wanted = true;
     }
-}
 
-/// All holders of a slot, as indices of endpoints.
-fn readers(
-    map: &ClusterMap,
-    slot: u16,
-    endpoint_of_server: &mut [Option<Option<u16>>],
-    endpoints: &mut Vec<Endpoint>,
-) -> Vec<u16> {
-    let mut readers = Vec::new();
-    for server in map.holders(slot).iter().map(|server| usize::from(*server)) {
-        let Some(known) = endpoint_of_server.get_mut(server) else { continue };
-        let index = *known.get_or_insert_with(|| {
-            map.servers().get(server).and_then(|address| find_or_add(address, endpoints))
-        });
-        readers.extend(index);
-        if let Some(endpoint) = index.and_then(|index| endpoints.get_mut(usize::from(index))) {
-            endpoint.leads = true;
+    /// All holders of a slot, as indices of endpoints.
+    fn holders(
+        &mut self,
+        map: &ClusterMap,
+        slot: u16,
+        endpoint_of_server: &mut [Option<Option<u16>>],
+        endpoints: &mut Vec<Endpoint>,
+    ) -> Vec<u16> {
+        let mut readers = Vec::new();
+        for server in map.holders(slot).iter().map(|server| usize::from(*server)) {
+            let Some(known) = endpoint_of_server.get_mut(server) else { continue };
+            let index = *known.get_or_insert_with(|| {
+                map.servers().get(server).and_then(|address| self.find_or_add(address, endpoints))
+            });
+            readers.extend(index);
+            if let Some(endpoint) = index.and_then(|index| endpoints.get_mut(usize::from(index))) {
+                endpoint.leads = true;
+            }
         }
+        readers
     }
-    readers
-}
 
-/// The endpoint with this address; none if there are too many or the host is not known.
-pub(super) fn find_or_add(address: &Address, endpoints: &mut Vec<Endpoint>) -> Option<u16> {
-    let known = endpoints.iter().position(|endpoint| endpoint.address == *address);
-    let index = known.or_else(|| {
-        if endpoints.len() >= client::SERVERS_MAX {
-            return None;
-        }
-        endpoints.push(Endpoint::new(address.clone()).ok()?);
-        Some(endpoints.len() - 1)
-    })?;
-    u16::try_from(index).ok()
+    /// The endpoint with this address; none if there are too many or the host is not known.
+    pub fn find_or_add(&mut self, address: &Address, endpoints: &mut Vec<Endpoint>) -> Option<u16> {
+        let known = endpoints.iter().position(|endpoint| endpoint.address == *address);
+        let index = known.or_else(|| {
+            if endpoints.len() >= client::SERVERS_MAX {
+                return None;
+            }
+            endpoints.push(Endpoint::at(address.clone(), self.resolver.resolve(address)?));
+            Some(endpoints.len() - 1)
+        })?;
+        u16::try_from(index).ok()
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::worker::resolver::tests::{LOOKUPS, failing};
 
     fn map(reply: &[u8]) -> ClusterMap {
         let asked = "127.0.0.9:9".parse().expect("an address");
@@ -353,5 +363,19 @@ mod tests {
             (0..12).for_each(|_| reads[routes.reader(7, 1, &endpoints).expect("a reader")] += 1);
             assert_eq!(reads, expected, "{open:?}");
         }
+    }
+
+    #[test]
+    fn maps_and_redirects_that_name_an_unknown_host_share_one_lookup() {
+        let first = map(b"*1\r\n*3\r\n:0\r\n:99\r\n*2\r\n$9\r\n127.0.0.1\r\n:1\r\n");
+        let second = map(b"*1\r\n*3\r\n:0\r\n:99\r\n*2\r\n$7\r\nunknown\r\n:1\r\n");
+        let mut endpoints = Vec::new();
+        let mut routes = Routes::new(&first, ReadFrom::Replica, &mut endpoints);
+        routes.resolver = failing();
+        for _ in 0..3 {
+            routes.apply(&second, &mut endpoints);
+            assert_eq!(routes.find_or_add(&second.servers()[0], &mut endpoints), None);
+        }
+        assert_eq!((LOOKUPS.get(), routes.owner(0)), (1, None));
     }
 }
