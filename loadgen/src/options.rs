@@ -26,6 +26,8 @@ pub const KEY_DIGITS: usize = 12;
 /// High enough that a server that keeps up is never limited by it, low enough that one that does
 /// not is not flooded: what waits longer waits here, and its wait counts.
 pub const OPEN_PIPELINE_DEFAULT: u32 = 64;
+/// Requests in flight per connection while keys are loaded, at least.
+pub(crate) const PREFILL_PIPELINE_MIN: u32 = 64;
 /// Longest prefix of keys, in bytes; with the digits it stays below what memcached takes.
 const KEY_PREFIX_BYTES_MAX: usize = 200;
 /// Bytes that the pipelines of all connections may need at once.
@@ -298,17 +300,31 @@ impl Options {
             shape.check().map_err(|text| format!("shape: {text}"))?;
             self.check_spike(shape)?;
         }
-        let request_bytes = (self.value_size.max + prefix.len() + 128) as u64;
-        let bytes = u64::from(self.connections) * u64::from(pipeline) * request_bytes;
-        let closed = self.pacing == Pacing::Closed;
-        wrong(
-            closed && bytes > PIPELINE_BYTES_MAX,
-            "pipeline: connections × pipeline × value-size exceeds 4 GiB",
-        )
+        self.check_memory()
     }
 }
 
 impl Options {
+    /// Says where the requests in flight may take too much memory.
+    fn check_memory(&self) -> Result<(), String> {
+        let request_bytes = (self.value_size.max + self.key_prefix.len() + 128) as u64;
+        let exceeds = |pipeline: u32| {
+            u64::from(self.connections) * u64::from(pipeline) * request_bytes > PIPELINE_BYTES_MAX
+        };
+        // Other connections take no requests while much is unsent. What is unsent to an etcd lies
+        // inside HTTP/2, where that is not seen.
+        let is_etcd = self.mode == Mode::Etcd;
+        if (is_etcd || self.pacing == Pacing::Closed) && exceeds(self.pipeline()) {
+            return Err("pipeline: connections × pipeline × value-size exceeds 4 GiB".into());
+        }
+        if is_etcd && self.prefill && exceeds(PREFILL_PIPELINE_MIN) {
+            return Err(format!(
+                "prefill: connections × {PREFILL_PIPELINE_MIN} × value-size exceeds 4 GiB"
+            ));
+        }
+        Ok(())
+    }
+
     /// Says what ends the run before its spike.
     fn check_spike(&self, shape: &Shape) -> Result<(), String> {
         let Shape::Spike { base, from, .. } = *shape else { return Ok(()) };
@@ -443,6 +459,23 @@ mod tests {
         ] {
             let error = options.check().expect_err(name);
             assert!(error.starts_with(&format!("{name}:")), "{error}");
+        }
+    }
+
+    #[test]
+    fn what_a_stalled_etcd_would_leave_in_memory_is_bounded() {
+        let address: Address = "127.0.0.1:1".parse().expect("an address");
+        let value_size = ValueSize { min: 1 << 20, max: 1 << 20 };
+        let base = Options { value_size, ..Options::new(vec![address], Mode::Etcd) };
+        let pacing = Pacing::Open { shape: Shape::Constant(1e3), arrivals: Arrivals::Constant };
+        let open = Options { pacing, ..base.clone() };
+        for (name, options) in [("pipeline", open), ("prefill", Options { prefill: true, ..base })]
+        {
+            assert_eq!(Options { connections: 63, ..options.clone() }.check(), Ok(()));
+            let large = Options { connections: 64, ..options };
+            let error = large.check().expect_err(name);
+            assert!(error.starts_with(&format!("{name}:")), "{error}");
+            assert_eq!(Options { mode: Mode::Resp, ..large }.check(), Ok(()));
         }
     }
 
