@@ -307,8 +307,9 @@ impl Wire for Streams {
         // There may be acknowledgements and windows.
         self.has_output = true;
         // What was answered before the connection ended was answered.
-        self.settle(now_ns, progress_ns, take)?;
-        worked
+        let settled = self.settle(now_ns, progress_ns, take);
+        // To the calls a violation of HTTP/2 looks like any other end of their connection.
+        if matches!(worked, Err(Broken::Malformed)) { worked } else { settled.and(worked) }
     }
 }
 
@@ -362,5 +363,20 @@ mod tests {
             assert!(matches!(outcome, Err(Broken::Lost)));
             assert_eq!((keys(wire.take_turned_away()), keys(wire.end())), (vec![2], vec![1]));
         }
+    }
+
+    #[test]
+    fn a_violation_of_http2_is_malformed_and_not_only_lost() {
+        let address = "127.0.0.1:1".parse().expect("an address");
+        let (mut wire, mut output) = (Streams::to(&address, false), Vec::new());
+        wire.begin(0, &mut output).expect("a beginning");
+        wire.read(flight(1), Bytes::from_static(b"key"), 0);
+        wire.gather(&mut output).expect("something to send");
+        let empty_settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+        let data_of_no_stream = [0; 9];
+        let received = [empty_settings, data_of_no_stream].concat();
+        let outcome = wire.answers(&received, 0, &mut 0, |_, answer| panic!("{answer:?}"));
+        assert!(matches!(outcome, Err(Broken::Malformed)), "{outcome:?}");
+        assert_eq!((keys(wire.take_turned_away()), keys(wire.end())), (vec![], vec![1]));
     }
 }
