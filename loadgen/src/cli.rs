@@ -433,7 +433,8 @@ impl Cli {
         let wrong = |error: String| format!("trace: {}: {error}", path.display());
         let file = File::open(path).map_err(|error| wrong(error.to_string()))?;
         let name = path.file_stem().unwrap_or_default().to_string_lossy();
-        let trace = Trace::read(BufReader::new(file), &name, requests_max);
+        let read = if self.trace_speed.is_some() { Trace::read } else { Trace::read_untimed };
+        let trace = read(BufReader::new(file), &name, requests_max);
         trace.map(Arc::new).map_err(|error| wrong(error.to_string()))
     }
 
@@ -514,6 +515,20 @@ mod tests {
         }
         let error = parse(&format!("--password-file {file} --protocol etcd"));
         assert!(error.expect_err("refused").contains("not with etcd"));
+    }
+
+    #[test]
+    fn lines_behind_the_cut_of_a_trace_are_counted_only_where_its_times_are_used() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let flags = format!("--trace {} --trace-requests-max 2", file.path().display());
+        let length_s = |lines: usize, speed: &str| {
+            std::fs::write(&file, "5,a,1,get\n".repeat(lines)).expect("written");
+            let options = parse(&format!("{flags} {speed}")).expect("options");
+            options.trace.expect("a trace").length_s()
+        };
+        assert_eq!(length_s(10, "--trace-speed 1"), 0.1);
+        // One line behind the cut is always read, to tell that there is one.
+        assert_eq!(length_s(10, ""), length_s(3, ""));
     }
 
     #[test]

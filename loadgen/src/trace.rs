@@ -105,6 +105,25 @@ impl Trace {
     /// The first line that is wrong, with its number: also where its key is longer than
     /// [`TRACE_KEY_BYTES_MAX`] or not printable, or its value longer than any server takes.
     pub fn read(input: impl BufRead, name: &str, requests_max: u64) -> Result<Trace, CsvError> {
+        Trace::read_counting(input, name, requests_max, COUNTED_REQUESTS_MAX)
+    }
+
+    /// The same for a replay that does not go by the trace's times: a second that is cut need not
+    /// keep its pace, so the rest of it is not waited for.
+    pub(crate) fn read_untimed(
+        input: impl BufRead,
+        name: &str,
+        requests_max: u64,
+    ) -> Result<Trace, CsvError> {
+        Trace::read_counting(input, name, requests_max, 0)
+    }
+
+    fn read_counting(
+        input: impl BufRead,
+        name: &str,
+        requests_max: u64,
+        counted_max: usize,
+    ) -> Result<Trace, CsvError> {
         let mut trace = Trace {
             name: name.into(),
             chunks: Vec::new(),
@@ -124,7 +143,7 @@ impl Trace {
             if trace.requests >= requests_max.min(TRACE_REQUESTS_MAX) {
                 trace.is_cut = true;
                 if times.are_whole && request.is_ok_and(|next| next.timestamp_s == times.latest_s) {
-                    cut_off = 1 + count_at(&mut requests, times.latest_s);
+                    cut_off = 1 + count_at(&mut requests, times.latest_s, counted_max);
                 }
                 break;
             }
@@ -288,10 +307,10 @@ impl Trace {
 }
 
 /// How many of the next requests have this timestamp, up to the first line that is wrong.
-fn count_at(requests: &mut Requests<impl BufRead>, timestamp_s: f64) -> u64 {
+fn count_at(requests: &mut Requests<impl BufRead>, timestamp_s: f64, counted_max: usize) -> u64 {
     let timestamps_s = std::iter::from_fn(|| Some(requests.next_request().ok()??.timestamp_s));
     let same = timestamps_s.take_while(|next_s| *next_s == timestamp_s);
-    same.take(COUNTED_REQUESTS_MAX).count() as u64
+    same.take(counted_max).count() as u64
 }
 
 /// The chunk of a position, and the place in it.
@@ -430,6 +449,17 @@ mod tests {
                 let expected_ms = &[0, 500, 1000, 1250, 1500, 1750][..requests_max as usize];
                 assert_eq!(due_ms, expected_ms, "{behind}");
             }
+        }
+    }
+
+    #[test]
+    fn behind_a_cut_no_more_lines_are_read_than_may_be_counted() {
+        let line = "5,a,1,get\n";
+        let lines = line.repeat(10);
+        for (counted_max, lines_left) in [(0, 7), (4, 3)] {
+            let mut input = lines.as_bytes();
+            let trace = Trace::read_counting(&mut input, "t", 2, counted_max).expect("a trace");
+            assert_eq!((trace.is_cut(), input.len() / line.len()), (true, lines_left));
         }
     }
 
