@@ -1,9 +1,8 @@
 //! The thread beside a core that makes its segments and takes them back.
 //!
 //! The core asks for a segment by number, always for the one after the one it has, and gets it
-//! when it is ready to be written, open. One request waits at a time, and as many releases as
-//! fit their queue; a release that finds no room is taken up by the next one, since each names the
-//! first segment that is kept.
+//! when it is ready to be written, open. One request waits at a time. Releases need no room in
+//! the queue: each names the first segment that is kept, and the thread looks at the latest.
 //!
 //! A disk without room is no failure: nothing of the log was written yet. The thread says so once
 //! in the log and in a gauge, and tries again every [`RETRY_INTERVAL`] and after each release.
@@ -30,7 +29,8 @@ const REQUESTS_MAX: usize = 8;
 #[derive(Debug)]
 enum Request {
     Provide(u64, u64, Blocks),
-    Release(u64),
+    /// To look at what is released.
+    Release,
 }
 
 /// A segment that is ready, or why it never will be.
@@ -59,6 +59,8 @@ pub struct Provisioner {
     requests: Option<flume::Sender<Request>>,
     provided: flume::Receiver<Provided>,
     counts: Arc<FileCounts>,
+    /// The first segment that is kept.
+    first_kept: Arc<AtomicU64>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -68,16 +70,20 @@ impl Provisioner {
     /// # Errors
     /// If the thread cannot be started.
     pub fn start(core: CoreIndex, files: SegmentFiles) -> io::Result<Self> {
-        let counts = Arc::new(FileCounts::default());
+        let (mut provisioner, work) = Provisioner::with_work(core, files);
+        let thread = std::thread::Builder::new().name(format!("disk{core}"));
+        provisioner.thread = Some(thread.spawn(move || work.run())?);
+        Ok(provisioner)
+    }
+
+    fn with_work(core: CoreIndex, files: SegmentFiles) -> (Self, Work) {
         let (requests, incoming) = flume::bounded(REQUESTS_MAX);
         let (outgoing, provided) = flume::bounded(REQUESTS_MAX);
-        let mut work = Work { core, files, wanted: VecDeque::new(), outgoing, counts };
+        let (wanted, counts, first_kept) = Default::default();
+        let work = Work { core, files, wanted, incoming, outgoing, counts, first_kept };
         work.publish();
-        let counts = work.counts.clone();
-        let thread = std::thread::Builder::new()
-            .name(format!("disk{core}"))
-            .spawn(move || work.run(&incoming))?;
-        Ok(Provisioner { requests: Some(requests), provided, counts, thread: Some(thread) })
+        let (counts, first_kept) = (work.counts.clone(), work.first_kept.clone());
+        (Provisioner { requests: Some(requests), provided, counts, first_kept, thread: None }, work)
     }
 
     /// Asks for a segment of so many bytes.
@@ -92,10 +98,11 @@ impl Provisioner {
 
     /// Gives back all segments below `before`.
     pub fn release(&self, before: u64) {
-        // Half of the queue is for segments that are wanted, without which the log fails. A later
-        // release does the same and more.
+        self.first_kept.fetch_max(before, Ordering::SeqCst);
+        // Half of the queue is for segments that are wanted, without which the log fails. Only one
+        // of them waits, so that the others there are releases, which do for this one.
         if let Some(queue) = self.requests.as_ref().filter(|queue| queue.len() < REQUESTS_MAX / 2) {
-            let _ = queue.try_send(Request::Release(before));
+            let _ = queue.try_send(Request::Release);
         }
     }
 
@@ -135,22 +142,24 @@ struct Work {
     files: SegmentFiles,
     /// Segments by number and length.
     wanted: VecDeque<(u64, u64, Blocks)>,
+    incoming: flume::Receiver<Request>,
     outgoing: flume::Sender<Provided>,
     counts: Arc<FileCounts>,
+    first_kept: Arc<AtomicU64>,
 }
 
 impl Work {
-    fn run(&mut self, incoming: &flume::Receiver<Request>) {
+    fn run(mut self) {
         loop {
             let request = match self.wanted.is_empty() {
-                true => incoming.recv().map_err(|_| flume::RecvTimeoutError::Disconnected),
-                false => incoming.recv_timeout(RETRY_INTERVAL),
+                true => self.incoming.recv().map_err(|_| flume::RecvTimeoutError::Disconnected),
+                false => self.incoming.recv_timeout(RETRY_INTERVAL),
             };
             match request {
                 Ok(Request::Provide(number, bytes, blocks)) => {
                     self.wanted.push_back((number, bytes, blocks))
                 }
-                Ok(Request::Release(before)) => self.release(before),
+                Ok(Request::Release) => self.release(self.first_kept.load(Ordering::SeqCst)),
                 Err(flume::RecvTimeoutError::Timeout) => {}
                 Err(flume::RecvTimeoutError::Disconnected) => return,
             }
@@ -210,5 +219,26 @@ impl Work {
         let (free_bytes, spare_bytes) = self.files.room_bytes();
         self.counts.free_bytes.store(free_bytes, Ordering::Relaxed);
         self.counts.spare_bytes.store(spare_bytes, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_release_is_lost_however_many_come_while_the_thread_is_busy() {
+        const SEGMENTS: u64 = 2 * REQUESTS_MAX as u64;
+        let (directory, bytes) = (tempfile::tempdir().expect("a directory"), 64 << 10);
+        let mut files = SegmentFiles::open(directory.path(), bytes).expect("a directory");
+        for number in 1..=SEGMENTS {
+            files.provide(number, bytes, Blocks::Reserved).expect("a segment");
+        }
+        let (provisioner, work) = Provisioner::with_work(CoreIndex(0), files);
+        (2..=SEGMENTS).for_each(|before| provisioner.release(before));
+        let counts = provisioner.counts().clone();
+        drop(provisioner);
+        work.run();
+        assert_eq!(counts.segments.load(Ordering::Relaxed), 1);
     }
 }
