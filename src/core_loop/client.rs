@@ -320,6 +320,11 @@ impl Client {
         !self.is_paused
     }
 
+    /// Whether its next read is that of its share.
+    pub fn is_called(&self) -> bool {
+        self.standing == Standing::Called
+    }
+
     /// Ready when the reading task is to look again.
     pub fn poll_resumed(&self, context: &mut Context<'_>) -> Poll<()> {
         self.resume.poll(context)
@@ -478,6 +483,10 @@ impl Client {
     /// else may keep a place. Returns whether it closed the connection.
     pub fn check_progress(&mut self, now_second: u64, needs_password: bool) -> bool {
         if self.session.is_unknown(needs_password) || self.stream.owes_handshake() {
+            if self.is_listed {
+                // The password may lie on its socket.
+                self.since_second = now_second;
+            }
             let is_late = now_second.saturating_sub(self.since_second) >= PROGRESS_SECONDS;
             if is_late {
                 self.break_off();
@@ -489,6 +498,10 @@ impl Client {
             // Others may have made room for more.
             self.is_holding = false;
             self.resume_if_due();
+        }
+        if self.publishes && now_second.saturating_sub(self.active_second) > 1 {
+            // A connection of a pool serves another caller next.
+            self.publishes = self.is_listed || self.is_blocked || self.replies_to_come() > 0;
         }
         if self.active_second != 0 && now_second.saturating_sub(self.active_second) > IDLE_SECONDS {
             self.session.trim();

@@ -65,6 +65,11 @@ impl Gate {
         self.is_closed.replace(false)
     }
 
+    /// Whether the write under way has taken longer than those that it is closed for.
+    pub fn is_overdue(&self) -> bool {
+        self.write_began.get().is_some_and(|began| began.elapsed() > WRITE_TIME_MAX)
+    }
+
     /// Opens it until the next write.
     pub fn open(&self) {
         self.is_closed.set(false);

@@ -97,7 +97,7 @@ impl Rest {
 
     /// Looks at everything that may have come. If nothing has, the thread sleeps until something
     /// does, if it `may_sleep`.
-    fn look(&self, shared: &Shared, may_sleep: bool) -> Look {
+    pub(super) fn look(&self, shared: &Shared, may_sleep: bool) -> Look {
         // An engine with work left over wants to go on at once, time and again. That keeps nobody
         // from being heard: there is a look in any case.
         let left = shared.keep_time();
@@ -112,7 +112,8 @@ impl Rest {
             && !shared.gate.is_open()
         {
             // A write that takes longer, or waits for its segment, holds up nobody.
-            if !disk.wait(span.min(WRITE_WAIT_MAX)) && (may_sleep || !disk.is_writing()) {
+            let is_late = || may_sleep || !disk.is_writing() || shared.gate.is_overdue();
+            if !disk.wait(span.min(WRITE_WAIT_MAX)) && is_late() {
                 shared.gate.open();
             }
             return Look::Found;
@@ -121,6 +122,11 @@ impl Rest {
         let look = shared.sockets.look(if sleeps { span } else { Duration::ZERO });
         self.bell.wake_up();
         self.look_at_disk();
+        // No task waits for the bell's descriptor, and by the next look others would have the CPU.
+        if self.bell.has_rung() {
+            shared.siblings_rang.raise();
+            return Look::Found;
+        }
         look
     }
 

@@ -11,6 +11,9 @@
 //! It is larger where few wait, and a turn calls fewer then, so that it is no longer (ADR 89).
 //! Values in the middle of which a connection is are not counted: other limits hold there.
 //!
+//! Nobody with more than a little to bring passes those who wait, as long as these fill their
+//! shares. Where they do not, turns would stay small and the queue would keep itself up (ADR 95).
+//!
 //! Invariants: who waits here has brought requests that are not answered, or others have, so that
 //! another turn comes; each turn calls some, and each of those that are called raises the next turn
 //! for as long as others wait.
@@ -36,6 +39,8 @@ const ROUND_TURNS: usize = 4;
 const SHARE_BYTES_MIN: usize = 16 << 10;
 /// and a larger one has more short requests than a connection may have in flight.
 const SHARE_BYTES_MAX: usize = CALLED_BYTES / 4;
+/// About what a request has on a socket beyond its length in a batch.
+const FRAMING_BYTES: usize = 32;
 /// How many bytes a connection may bring to a full core without having queued.
 pub const SMALL_BYTES: usize = 1 << 10;
 /// Who has asked so much at once is demanding: one command can name thousands of keys.
@@ -49,7 +54,8 @@ pub enum Standing {
     Even,
     /// It has brought all it had, and that was much. With more than a little it is behind.
     Demanding,
-    /// It had more to bring than it was allowed to. Unless the core is full, it goes on.
+    /// It had more to bring than it was allowed to. With more than a little it queues at a
+    /// crowded core.
     Behind,
     /// It is in the queue.
     Queued,
@@ -67,11 +73,20 @@ pub struct Shares {
     under_way_bytes: usize,
     /// What those may bring who were called last; zero before anybody was.
     share_bytes: usize,
+    /// What they have brought so far.
+    brought_bytes: usize,
+    /// Whether those who were called before them brought at least half of what they might.
+    were_filled: bool,
 }
 
 impl Shares {
-    /// Whether who is behind has to queue, if these requests are `gathered` for the next turn.
-    pub fn is_full(&self, gathered: &RequestBatch) -> bool {
+    /// Whether who is behind has to queue, if these requests are `gathered` for the next turn. He
+    /// does while others wait, too: a core has room behind each turn that has answered much.
+    pub fn is_crowded(&self, gathered: &RequestBatch) -> bool {
+        self.is_full(gathered) || self.has_queue() && self.were_filled
+    }
+
+    fn is_full(&self, gathered: &RequestBatch) -> bool {
         self.under_way + gathered.requests().len() >= UNDER_WAY_MAX
             || self.under_way_bytes + gathered.bytes_len() >= UNDER_WAY_BYTES_MAX
     }
@@ -96,6 +111,11 @@ impl Shares {
     /// Lets a connection wait for its share, behind the others.
     pub fn queue(&mut self, id: ConnectionId) {
         self.queue.push_back(id);
+    }
+
+    /// One who was called has added so many `requests` of so many `bytes` to those gathered.
+    pub fn note_brought(&mut self, requests: usize, bytes: usize) {
+        self.brought_bytes += bytes + requests * FRAMING_BYTES;
     }
 
     /// A turn gives these requests to the engine.
@@ -123,6 +143,7 @@ impl Shares {
         let (least, most) = (CALLED_BYTES / SHARE_BYTES_MAX, CALLED_BYTES / SHARE_BYTES_MIN);
         let calls = (self.queue.len() / ROUND_TURNS).clamp(least, most);
         self.share_bytes = CALLED_BYTES / calls;
+        self.were_filled = std::mem::take(&mut self.brought_bytes) >= CALLED_BYTES / 2;
         calls
     }
 

@@ -288,6 +288,8 @@ impl State {
         let now_second = self.now_second();
         let congestion = self.congestion();
         let Some(client) = self.clients.get_mut(id) else { return (Next::Close, false) };
+        let before =
+            client.is_called().then(|| (self.batch.requests().len(), self.batch.bytes_len()));
         let mut lent = Lent {
             context: SessionContext {
                 now: self.now,
@@ -311,6 +313,10 @@ impl State {
             held_bytes: &self.held_bytes,
         };
         let next = client.read(&mut lent);
+        if let Some((requests, bytes)) = before {
+            let requests = self.batch.requests().len().saturating_sub(requests);
+            self.shares.note_brought(requests, self.batch.bytes_len().saturating_sub(bytes));
+        }
         if next == Next::Share {
             self.shares.queue(id);
         }

@@ -9,8 +9,9 @@ mod links;
 mod messages;
 mod overload;
 mod resent_pipelines;
+mod rest;
 mod scripts;
-mod single_requests;
+mod shares;
 mod watches;
 
 use std::io::{Read, Write};
@@ -839,7 +840,10 @@ fn who_has_to_show_a_password_again_has_as_long_as_at_first() {
         let client = state.clients.get_mut(id).expect("it is open");
         assert!(!client.check_progress(later_second, false));
         assert!(!client.check_progress(later_second + 5, true));
-        assert!(client.check_progress(later_second + 15, true));
+        client.is_listed = true;
+        assert!(!client.check_progress(later_second + 15, true), "it is not read");
+        client.is_listed = false;
+        assert!(client.check_progress(later_second + 25, true));
     };
     let settings = ExecutorSettings { name: "by-hand".to_owned(), cpu: None };
     start_executor(&settings, test).expect("an executor").join().expect("the test holds");

@@ -51,6 +51,12 @@ impl Doorbell {
         let _ = rustix::io::write(&self.0.event, &1_u64.to_ne_bytes());
     }
 
+    /// Whether who answers has said that it sleeps.
+    #[cfg(test)]
+    pub fn is_asleep(&self) -> bool {
+        self.0.is_asleep.load(Ordering::SeqCst)
+    }
+
     /// Lets the executor whose descriptors are in `set` answer it.
     ///
     /// # Errors

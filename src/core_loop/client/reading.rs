@@ -80,7 +80,7 @@ impl Client {
         );
         self.standing = match next {
             Next::Share => Standing::Queued,
-            _ if asked > 0 && (next == Next::Again || self.has_kept_much()) => Standing::Behind,
+            _ if asked > 0 && (next == Next::Again || self.is_blocked) => Standing::Behind,
             _ if asked >= MANY_REQUESTS => Standing::Demanding,
             _ if asked == 0 && self.standing == Standing::Demanding => Standing::Demanding,
             _ if asked > 0 || next == Next::Readable => Standing::Even,
@@ -93,12 +93,6 @@ impl Client {
         });
         self.note_wait(next, lent);
         next
-    }
-
-    /// Whether more of what it has received waits than one short request of several steps, which
-    /// stays in the input until it is done.
-    fn has_kept_much(&self) -> bool {
-        self.is_blocked && self.input.len() > self.session.errand_bytes().min(SMALL_BYTES)
     }
 
     /// Makes the socket larger, unless it is or too many are.
@@ -294,10 +288,15 @@ impl Client {
     }
 
     fn has_to_queue(&self, lent: &Lent<'_>) -> bool {
-        let is_full = || lent.shares.is_full(lent.context.requests);
+        let is_crowded = || lent.shares.is_crowded(lent.context.requests);
+        // What is left may be one request of several steps, which stays in the input until its end.
+        let has_much = || {
+            self.input.len() > SMALL_BYTES
+                || self.input.len() + unread_bytes(&self.stream, &self.held) > SMALL_BYTES
+        };
         match self.standing {
-            Standing::Behind => is_full(),
-            Standing::Demanding => is_full() && self.stream.unread_bytes() > SMALL_BYTES,
+            Standing::Behind => is_crowded() && has_much(),
+            Standing::Demanding => is_crowded() && self.stream.unread_bytes() > SMALL_BYTES,
             _ => false,
         }
     }
@@ -310,16 +309,21 @@ impl Client {
             && !self.stream.has_room()
     }
 
-    /// Takes input off the socket without looking at it.
+    /// Takes input off the socket without looking at it, and keeps it if it is ever to be parsed.
     #[cold]
     fn hold_input(&mut self, lent: &mut Lent<'_>) -> Next {
         self.is_holding = true;
-        if HeldInput::is_full(self.held.as_deref(), lent.held_bytes) {
+        let is_open = self.session.is_open();
+        if !is_open {
+            self.held = None;
+        } else if HeldInput::is_full(self.held.as_deref(), lent.held_bytes) {
             return Next::Resumed;
         }
         let hold = |bytes: &[u8]| {
-            let held = || HeldInput::new(lent.held_bytes.clone()).into();
-            self.held.get_or_insert_with(held).add(bytes);
+            if is_open {
+                let held = || HeldInput::new(lent.held_bytes.clone()).into();
+                self.held.get_or_insert_with(held).add(bytes);
+            }
             bytes.len()
         };
         let received = Input::default().receive(&*self.stream, lent.scratch, hold);

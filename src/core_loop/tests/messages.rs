@@ -165,6 +165,40 @@ fn a_publisher_that_is_held_back_within_a_request_is_not_closed_for_the_wait() {
 }
 
 #[test]
+fn who_has_published_a_while_ago_is_not_held_back_unless_he_has_been_since() {
+    for (is_held_back, next) in [(false, Next::Readable), (true, Next::Resumed)] {
+        on_an_executor(move || async move {
+            let shared = Plan::single().assemble().shared;
+            let (id, mut far) = open_by_hand(&shared);
+            far.write_all(b"PUBLISH c m\r\n").expect("sent");
+            wait_until("it is taken", || {
+                shared.read_client(id);
+                shared.state.borrow().session_counters.commands > 0
+            });
+            wait_until("it is answered", || {
+                let mut state = shared.state.borrow_mut();
+                state.turn(&mut FollowUps::default());
+                state.clients.get(id).is_some_and(|client| client.replies_to_come() == 0)
+            });
+            let now = shared.state.borrow().now.monotonic;
+            shared.state.borrow_mut().pubsub.exchange.begin(now, 9 << 20, Vec::new());
+            if is_held_back {
+                assert_eq!(shared.read_client(id), Next::Resumed);
+            }
+            let later = shared.state.borrow().now_second() + 2;
+            shared
+                .state
+                .borrow_mut()
+                .clients
+                .get_mut(id)
+                .expect("open")
+                .check_progress(later, false);
+            assert_eq!(shared.read_client(id), next);
+        });
+    }
+}
+
+#[test]
 fn who_has_published_once_is_not_held_back_for_as_long_as_he_asks_for_keys() {
     on_an_executor(move || async move {
         // Without a leader the GET stays in flight.

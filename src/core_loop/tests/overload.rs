@@ -426,6 +426,7 @@ fn who_writes_on_before_he_reads_gets_his_replies_although_his_input_has_been_en
         });
         wait_until("the client has come to read", || {
             step();
+            assert_eq!(shared.state.borrow().held_bytes.get(), 0, "nobody is going to parse it");
             client.is_finished()
         });
         client.join().expect("it has its replies");

@@ -1,0 +1,131 @@
+//! Who has to queue for a share, and who does not.
+
+use std::io::Write as _;
+use std::net::TcpStream;
+use std::rc::Rc;
+
+use super::{Plan, get, open_by_hand, set, wait_until};
+use crate::core_loop::Shared;
+use crate::core_loop::client::{Client, Next};
+use crate::core_loop::shares::SMALL_BYTES;
+use crate::core_loop::table::ConnectionId;
+use crate::core_loop::turn::FollowUps;
+use crate::net::runtime::on_an_executor;
+
+/// A connection on whose socket these requests lie.
+fn open_with(shared: &Shared, requests: &[u8]) -> (ConnectionId, TcpStream) {
+    let (id, mut far) = open_by_hand(shared);
+    let stream = shared.state.borrow().clients.get(id).expect("it is open").stream();
+    stream.widen(1 << 20);
+    far.write_all(requests).expect("written");
+    wait_until("it has arrived", || stream.unread_bytes() == requests.len());
+    (id, far)
+}
+
+/// Reads for as long as the connection's task would go on at once.
+fn read_on(shared: &Rc<Shared>, id: ConnectionId) -> Next {
+    loop {
+        match shared.read_client(id) {
+            Next::Again => {}
+            next => return next,
+        }
+    }
+}
+
+/// Lets others bring as much as the core takes.
+fn crowd(shared: &Rc<Shared>) -> Vec<(ConnectionId, TcpStream)> {
+    let mut others = Vec::new();
+    loop {
+        let (other, far) = open_with(shared, &get("k").repeat(1_000));
+        read_on(shared, other);
+        others.push((other, far));
+        let state = shared.state.borrow();
+        if state.shares.is_crowded(&state.batch) {
+            return others;
+        }
+    }
+}
+
+/// Checks whether a client `queues` at a full core before all of its `requests` are taken.
+fn check(requests: Vec<u8>, queues: bool) {
+    on_an_executor(move || async move {
+        let shared = Plan::single().assemble().shared;
+        let (id, _far) = open_with(&shared, &requests);
+        let mut next = shared.read_client(id);
+        wait_until("it is taken, or queues", || {
+            shared.state.borrow_mut().turn(&mut FollowUps::default());
+            let _others = crowd(&shared);
+            next = read_on(&shared, id);
+            matches!(next, Next::Readable | Next::Share)
+        });
+        let told = String::from_utf8_lossy(&requests[..requests.len().min(40)]);
+        assert_eq!(next == Next::Share, queues, "{told}");
+    });
+}
+
+#[test]
+fn a_request_of_several_steps_does_not_queue_unless_much_waits_with_it() {
+    for request in ["WATCH k", "SCAN 0", "BLPOP k 0.001", "XREAD BLOCK 1 STREAMS k 0"] {
+        check(format!("{request}\r\n").into_bytes(), false);
+        check(format!("DEL k\r\n{request}\r\nGET k\r\n").into_bytes(), false);
+        check(format!("{request}\r\n{}", "GET k\r\n".repeat(SMALL_BYTES)).into_bytes(), true);
+    }
+}
+
+#[test]
+fn who_has_brought_all_he_had_does_not_queue_although_that_was_as_much_as_he_might() {
+    on_an_executor(|| async {
+        let shared = Plan::single().assemble().shared;
+        let _others = crowd(&shared);
+        let length = SMALL_BYTES - (set("k", &"v".repeat(900)).len() - 900);
+        let (id, _far) = open_with(&shared, &set("k", &"v".repeat(length)));
+        assert_eq!(shared.read_client(id), Next::Again, "more might wait");
+        assert_eq!(shared.read_client(id), Next::Readable);
+    });
+}
+
+/// Checks what a deep pipeline comes to at a core that has room, while others wait who each have so
+/// many `requests`.
+fn check_behind_others_with(requests: usize, next: Next) {
+    on_an_executor(move || async move {
+        let shared = Plan::single().assemble().shared;
+        let answer_all = || {
+            wait_until("all that was taken is answered", || {
+                let state = &mut *shared.state.borrow_mut();
+                state.turn(&mut FollowUps::default());
+                state.clients.iter_mut().all(|(_, client)| client.in_flight() == 0)
+            });
+        };
+        let _first = crowd(&shared);
+        answer_all();
+        let mut others = crowd(&shared);
+        for _ in 0..150 {
+            others.push(open_with(&shared, &get("k").repeat(requests)));
+            assert_eq!(read_on(&shared, others[others.len() - 1].0), Next::Share);
+        }
+        for _ in 0..2 {
+            answer_all();
+            for (id, _) in &others {
+                if shared.state.borrow().clients.get(*id).is_some_and(Client::is_called) {
+                    shared.read_client(*id);
+                }
+            }
+        }
+        answer_all();
+        assert!(shared.state.borrow().shares.may_call(), "there is room, and others wait");
+        let (late, _far) = open_with(&shared, &get("k").repeat(1_000));
+        assert_eq!(read_on(&shared, late), next);
+        let (light, _far) = open_with(&shared, &get("k"));
+        assert_eq!(read_on(&shared, light), Next::Readable);
+    });
+}
+
+#[test]
+fn who_brings_much_does_not_pass_those_who_wait_when_a_turn_has_made_room() {
+    check_behind_others_with(400, Next::Share);
+}
+
+#[test]
+fn a_queue_of_those_who_bring_little_does_not_keep_itself_up() {
+    check_behind_others_with(120, Next::Readable);
+}
