@@ -7,9 +7,11 @@ use proto::notes::{Call, Round, Task};
 use shards::ids::{Address, CoreIndex, NodeId};
 
 use super::{Plan, open_by_hand, set, wait_until};
+use crate::core_loop::Shared;
 use crate::core_loop::client::{Next, serve_client};
 use crate::core_loop::messages::PATIENCE;
 use crate::core_loop::state::State;
+use crate::core_loop::table::ConnectionId;
 use crate::core_loop::turn::FollowUps;
 use crate::net::runtime::{on_an_executor, spawn, yield_now};
 use crate::net::stream::{Stream, socket_pair};
@@ -113,6 +115,19 @@ fn long_lists_of_names_do_not_pile_up_in_front_of_heartbeats() {
     });
 }
 
+/// Takes the first request of a core, and answers it.
+fn answer_first(shared: &Rc<Shared>, id: ConnectionId) {
+    wait_until("it is taken", || {
+        shared.read_client(id);
+        shared.state.borrow().session_counters.commands > 0
+    });
+    wait_until("it is answered", || {
+        let mut state = shared.state.borrow_mut();
+        state.turn(&mut FollowUps::default());
+        state.clients.get(id).is_some_and(|client| client.replies_to_come() == 0)
+    });
+}
+
 #[test]
 fn who_publishes_by_a_script_is_held_back_as_others_are() {
     for (script, next) in [("'PUBLISH','c','m'", Next::Resumed), ("'GET',KEYS[1]", Next::Readable)]
@@ -127,15 +142,7 @@ fn who_publishes_by_a_script_is_held_back_as_others_are() {
             }
             far.write_all(format!("EVAL \"redis.call({script})\" 1 k\r\n").as_bytes())
                 .expect("sent");
-            wait_until("it is taken", || {
-                shared.read_client(id);
-                shared.state.borrow().session_counters.commands > 0
-            });
-            wait_until("it is answered", || {
-                let mut state = shared.state.borrow_mut();
-                state.turn(&mut FollowUps::default());
-                state.clients.get(id).is_some_and(|client| client.replies_to_come() == 0)
-            });
+            answer_first(&shared, id);
             assert_eq!(shared.read_client(id), next, "{script}");
         });
     }
@@ -171,15 +178,7 @@ fn who_has_published_a_while_ago_is_not_held_back_unless_he_has_been_since() {
             let shared = Plan::single().assemble().shared;
             let (id, mut far) = open_by_hand(&shared);
             far.write_all(b"PUBLISH c m\r\n").expect("sent");
-            wait_until("it is taken", || {
-                shared.read_client(id);
-                shared.state.borrow().session_counters.commands > 0
-            });
-            wait_until("it is answered", || {
-                let mut state = shared.state.borrow_mut();
-                state.turn(&mut FollowUps::default());
-                state.clients.get(id).is_some_and(|client| client.replies_to_come() == 0)
-            });
+            answer_first(&shared, id);
             let now = shared.state.borrow().now.monotonic;
             shared.state.borrow_mut().pubsub.exchange.begin(now, 9 << 20, Vec::new());
             if is_held_back {
