@@ -162,6 +162,8 @@ pub struct Connection<W> {
     pub listed: bool,
     /// Whether it is noted as having something to send.
     pub dirty: bool,
+    /// Whether it was clogged before it last gathered.
+    pub was_clogged: bool,
     /// Requests of a trace that wait for room here, because their keys belong to it. Whoever adds
     /// to it bounds it.
     pub waiting: VecDeque<Flight>,
@@ -192,6 +194,7 @@ impl<W: Wire> Connection<W> {
             found_full_ns: 0,
             listed: false,
             dirty: false,
+            was_clogged: false,
             waiting: VecDeque::new(),
             waiting_since_ns: 0,
             sequels: VecDeque::new(),
@@ -315,7 +318,7 @@ impl<W: Wire> Connection<W> {
     /// Whether so much is not sent that it takes no request.
     #[inline]
     pub fn is_clogged(&self) -> bool {
-        self.output.len() - self.sent >= UNSENT_BYTES_MAX
+        self.output.len() - self.sent + self.wire.kept_bytes() >= UNSENT_BYTES_MAX
     }
 
     /// A start of its schedule finds no room.
@@ -381,7 +384,7 @@ impl<W: Wire> Connection<W> {
 
     /// Lets everything that is to be sent gather. True if there is any.
     pub fn gather(&mut self) -> Result<bool, Broken> {
-        self.dirty = false;
+        (self.dirty, self.was_clogged) = (false, self.is_clogged());
         self.wire.gather(&mut self.output)?;
         Ok(self.stream.is_some() && self.sent < self.output.len())
     }

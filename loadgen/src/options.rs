@@ -26,8 +26,8 @@ pub const KEY_DIGITS: usize = 12;
 /// High enough that a server that keeps up is never limited by it, low enough that one that does
 /// not is not flooded: what waits longer waits here, and its wait counts.
 pub const OPEN_PIPELINE_DEFAULT: u32 = 64;
-/// Requests in flight per connection while keys are loaded, at least.
-pub(crate) const PREFILL_PIPELINE_MIN: u32 = 64;
+/// Most calls in flight to an etcd. HTTP/2 keeps about a kilobyte for each.
+const ETCD_CALLS_MAX: u64 = 4_000_000;
 /// Longest prefix of keys, in bytes; with the digits it stays below what memcached takes.
 const KEY_PREFIX_BYTES_MAX: usize = 200;
 /// Bytes that the pipelines of all connections may need at once.
@@ -307,20 +307,13 @@ impl Options {
 impl Options {
     /// Says where the requests in flight may take too much memory.
     fn check_memory(&self) -> Result<(), String> {
+        let requests = u64::from(self.connections) * u64::from(self.pipeline());
         let request_bytes = (self.value_size.max + self.key_prefix.len() + 128) as u64;
-        let exceeds = |pipeline: u32| {
-            u64::from(self.connections) * u64::from(pipeline) * request_bytes > PIPELINE_BYTES_MAX
-        };
-        // Other connections take no requests while much is unsent. What is unsent to an etcd lies
-        // inside HTTP/2, where that is not seen.
-        let is_etcd = self.mode == Mode::Etcd;
-        if (is_etcd || self.pacing == Pacing::Closed) && exceeds(self.pipeline()) {
+        if self.pacing == Pacing::Closed && requests * request_bytes > PIPELINE_BYTES_MAX {
             return Err("pipeline: connections × pipeline × value-size exceeds 4 GiB".into());
         }
-        if is_etcd && self.prefill && exceeds(PREFILL_PIPELINE_MIN) {
-            return Err(format!(
-                "prefill: connections × {PREFILL_PIPELINE_MIN} × value-size exceeds 4 GiB"
-            ));
+        if self.mode == Mode::Etcd && requests > ETCD_CALLS_MAX {
+            return Err(format!("pipeline: connections × pipeline exceeds {ETCD_CALLS_MAX}"));
         }
         Ok(())
     }
@@ -463,20 +456,16 @@ mod tests {
     }
 
     #[test]
-    fn what_a_stalled_etcd_would_leave_in_memory_is_bounded() {
+    fn calls_to_an_etcd_are_bounded_in_number_and_in_an_open_loop_not_by_their_size() {
         let address: Address = "127.0.0.1:1".parse().expect("an address");
         let value_size = ValueSize { min: 1 << 20, max: 1 << 20 };
-        let base = Options { value_size, ..Options::new(vec![address], Mode::Etcd) };
         let pacing = Pacing::Open { shape: Shape::Constant(1e3), arrivals: Arrivals::Constant };
-        let open = Options { pacing, ..base.clone() };
-        for (name, options) in [("pipeline", open), ("prefill", Options { prefill: true, ..base })]
-        {
-            assert_eq!(Options { connections: 63, ..options.clone() }.check(), Ok(()));
-            let large = Options { connections: 64, ..options };
-            let error = large.check().expect_err(name);
-            assert!(error.starts_with(&format!("{name}:")), "{error}");
-            assert_eq!(Options { mode: Mode::Resp, ..large }.check(), Ok(()));
-        }
+        let base = Options { value_size, pacing, ..Options::new(vec![address], Mode::Etcd) };
+        let most = Options { connections: 1_000, pipeline: Some(4_000), prefill: true, ..base };
+        assert_eq!(most.check(), Ok(()));
+        let more = Options { connections: 1_001, ..most };
+        assert!(more.check().is_err_and(|error| error.starts_with("pipeline:")));
+        assert_eq!(Options { mode: Mode::Resp, ..more }.check(), Ok(()));
     }
 
     #[test]

@@ -53,6 +53,12 @@ pub trait Wire {
     /// Whether [`Wire::gather`] may add to what is to be sent.
     fn has_output(&self) -> bool;
 
+    /// How many bytes it keeps that are to be sent. Gathering or receiving may make them fewer.
+    #[inline]
+    fn kept_bytes(&self) -> usize {
+        0
+    }
+
     /// Appends what is to be sent and was not appended by [`Wire::push`].
     ///
     /// # Errors

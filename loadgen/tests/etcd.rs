@@ -306,6 +306,40 @@ fn a_read_modify_write_is_one_operation_of_two_calls() {
 }
 
 #[test]
+fn long_writes_behind_many_reads_wait_for_room_and_none_is_forgotten() {
+    let (server, entries) = server();
+    let mut base = Options { connections: 1, keys: 10, ..options(&server, Mode::Etcd) };
+    Preset::F.apply(&mut base).expect("a preset");
+    let value_size = ValueSize { min: 1 << 20, max: 1 << 20 };
+    let report = measure(Options { requests: Some(100), pipeline: Some(32), value_size, ..base });
+    assert_eq!((report.all.count, settled(&report)), (100, 100), "{:?}", report.errors);
+    assert!(entries.seen() as u64 >= 100 + report.writes.count);
+}
+
+#[test]
+fn a_server_that_stands_still_is_handed_no_more_than_clogs_a_connection() {
+    let (resume, resumed) = std::sync::mpsc::channel::<()>();
+    let resumed = std::sync::Mutex::new(resumed);
+    // This blocks the thread that reads the connection.
+    let server = server_that(move |_, _, _| {
+        let _ = resumed.lock().expect("a lock").recv_timeout(Duration::from_secs(60));
+        Act::Ignore
+    });
+    let report = measure(Options {
+        connections: 1,
+        read_share: 0.0,
+        pipeline: Some(64),
+        value_size: ValueSize { min: 1 << 20, max: 1 << 20 },
+        requests: None,
+        duration: Some(Duration::from_millis(300)),
+        timeout: Duration::from_secs(1),
+        ..options(&server, Mode::Etcd)
+    });
+    drop(resume);
+    assert!((1..=3).contains(&report.errors.unknown), "{:?}", report.errors);
+}
+
+#[test]
 fn a_server_that_is_not_there_or_speaks_otherwise_is_named_before_the_run() {
     let (gone, _) = server();
     gone.kill();

@@ -209,6 +209,7 @@ fn failed(error: &h2::Error) -> Outcome {
         Some(reason) if error.is_reset() && error.is_remote() => {
             Outcome::Refused(Status::of_reset(reason))
         }
+        Some(_) if error.is_reset() && error.is_library() => Outcome::Malformed,
         // Only streams behind the last one that a GOAWAY names end with it (RFC 9113, 6.8).
         Some(_) if error.is_go_away() && error.is_remote() => Outcome::TurnedAway,
         _ => Outcome::Lost,

@@ -13,6 +13,7 @@
 //! What must not be added to the path of a request: anything that grows with the requests in
 //! flight.
 
+mod body;
 mod exchange;
 mod messages;
 mod pipe;
@@ -35,6 +36,7 @@ use crate::connection::{Broken, Flight, Purpose};
 use crate::options::Options;
 use crate::wire::Wire;
 use crate::workload::{Kind, Workload};
+use body::{Bodies, Body};
 use exchange::{Exchange, Outcome, frame};
 use messages::{PutRequest, RangeRequest};
 use pipe::Pipe;
@@ -72,8 +74,9 @@ pub(crate) struct Streams {
 #[derive(Debug)]
 struct Session {
     pipe: Pipe,
-    requests: SendRequest<Bytes>,
-    connection: Connection<Pipe, Bytes>,
+    bodies: Bodies,
+    requests: SendRequest<Body>,
+    connection: Connection<Pipe, Body>,
     exchanges: FuturesUnordered<Exchange>,
 }
 
@@ -89,7 +92,8 @@ impl Session {
         // It writes its part without waiting for the server's, and the pipe always has room.
         match handshake.poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(Ok((requests, connection))) => {
-                Ok(Session { pipe, requests, connection, exchanges: FuturesUnordered::new() })
+                let (bodies, exchanges) = (Bodies::default(), FuturesUnordered::new());
+                Ok(Session { pipe, bodies, requests, connection, exchanges })
             }
             Poll::Ready(Err(error)) => Err(io::Error::other(error)),
             Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
@@ -112,7 +116,7 @@ impl Session {
         // A clone takes a request at any time; what exceeds the server's limit of streams waits
         // inside.
         let (response, mut stream) = self.requests.clone().send_request(request, false).ok()?;
-        stream.send_data(body, true).ok()?;
+        stream.send_data(self.bodies.count(body), true).ok()?;
         Some(response)
     }
 
@@ -257,6 +261,11 @@ impl Wire for Streams {
         self.has_output
     }
 
+    fn kept_bytes(&self) -> usize {
+        let kept = |session: &Session| session.bodies.kept_bytes() + session.pipe.output_bytes();
+        self.session.as_ref().map_or(0, kept)
+    }
+
     fn gather(&mut self, output: &mut Vec<u8>) -> Result<(), Broken> {
         let Some(session) = &mut self.session else { return Ok(()) };
         if std::mem::take(&mut self.has_output) {
@@ -326,21 +335,25 @@ mod tests {
         flights.iter().map(|flight| flight.key).collect()
     }
 
-    /// A connection that has sent so many calls, and what it makes of a goodbye to all but the
-    /// first, which gives this error code.
-    fn told_goodbye(calls: u64, code: u8) -> (Streams, Result<(), Broken>) {
+    const EMPTY_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+
+    /// A connection that has sent so many calls, and what it makes of this frame.
+    fn told(calls: u64, frame: &[u8]) -> (Streams, Result<(), Broken>) {
         let address = "127.0.0.1:1".parse().expect("an address");
         let (mut wire, mut output) = (Streams::to(&address, false), Vec::new());
         wire.begin(0, &mut output).expect("a beginning");
         (1..=calls).for_each(|key| wire.read(flight(key), Bytes::from_static(b"key"), 0));
         wire.gather(&mut output).expect("something to send");
         assert!(output.starts_with(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"));
-        let empty_settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
-        let goodbye = [0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, code];
-        let received = [&empty_settings[..], &goodbye].concat();
+        let received = [&EMPTY_SETTINGS, frame].concat();
         let none = |_, answer: Answer<'_>| panic!("{answer:?}");
         let outcome = wire.answers(&received, 0, &mut 0, none);
         (wire, outcome)
+    }
+
+    /// The same of a goodbye to all calls but the first, which gives this error code.
+    fn told_goodbye(calls: u64, code: u8) -> (Streams, Result<(), Broken>) {
+        told(calls, &[0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, code])
     }
 
     #[test]
@@ -367,16 +380,33 @@ mod tests {
 
     #[test]
     fn a_violation_of_http2_is_malformed_and_not_only_lost() {
-        let address = "127.0.0.1:1".parse().expect("an address");
-        let (mut wire, mut output) = (Streams::to(&address, false), Vec::new());
-        wire.begin(0, &mut output).expect("a beginning");
-        wire.read(flight(1), Bytes::from_static(b"key"), 0);
-        wire.gather(&mut output).expect("something to send");
-        let empty_settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
         let data_of_no_stream = [0; 9];
-        let received = [empty_settings, data_of_no_stream].concat();
-        let outcome = wire.answers(&received, 0, &mut 0, |_, answer| panic!("{answer:?}"));
-        assert!(matches!(outcome, Err(Broken::Malformed)), "{outcome:?}");
-        assert_eq!((keys(wire.take_turned_away()), keys(wire.end())), (vec![], vec![1]));
+        // `:status 200` and `content-length: x`, for which only the stream is reset.
+        let head_with_no_length = [0, 0, 5, 1, 4, 0, 0, 0, 1, 0x88, 0x0f, 0x0d, 1, b'x'];
+        for frame in [&data_of_no_stream[..], &head_with_no_length] {
+            let (mut wire, outcome) = told(1, frame);
+            assert!(matches!(outcome, Err(Broken::Malformed)), "{frame:?}: {outcome:?}");
+            assert_eq!((keys(wire.take_turned_away()), keys(wire.end())), (vec![], vec![1]));
+        }
+    }
+
+    #[test]
+    fn a_write_counts_as_kept_until_it_is_gathered_or_its_call_is_reset() {
+        const VALUE_BYTES: usize = 100_000;
+        let (mut wire, _) = told(0, &[]);
+        let mut values_kept_after = |frames: &[u8], writes: u64| {
+            let value = || Bytes::from(vec![0; VALUE_BYTES]);
+            (0..writes).for_each(|key| wire.write(flight(key), Bytes::new(), value(), 0));
+            wire.answers(frames, 0, &mut 0, |_, _| {}).expect("frames");
+            let before = wire.kept_bytes() / VALUE_BYTES;
+            wire.gather(&mut Vec::new()).expect("something to send");
+            [before, wire.kept_bytes() / VALUE_BYTES]
+        };
+        assert_eq!(values_kept_after(&[], 3), [3, 3], "the windows have 64 KiB");
+        let second_is_refused = [0, 0, 4, 3, 0, 0, 0, 0, 3, 0, 0, 0, 7];
+        assert_eq!(values_kept_after(&second_is_refused, 0), [2, 2]);
+        let opened = [0, 1, 5].map(|stream| [0, 0, 4, 8, 0, 0, 0, 0, stream, 1, 0, 0, 0]);
+        assert_eq!(values_kept_after(&opened.concat(), 0), [1, 0]);
+        assert_eq!((wire.kept_bytes(), wire.in_flight()), (0, 2));
     }
 }

@@ -4,7 +4,7 @@
 //! HTTP/2 connection work, and takes what is to be sent from the output. Nobody is woken: who fills
 //! the input polls the connection next.
 //!
-//! The output is bounded by the requests in flight, which the event loop bounds.
+//! The output counts as unsent, which the event loop bounds.
 
 use std::cell::RefCell;
 use std::io;
@@ -30,6 +30,11 @@ impl Pipe {
     /// Adds what has been received.
     pub fn feed(&self, received: &[u8]) {
         self.0.borrow_mut().input.extend_from_slice(received);
+    }
+
+    /// How much is to be sent.
+    pub fn output_bytes(&self) -> usize {
+        self.0.borrow().output.len()
     }
 
     /// Moves what is to be sent to the end of `output`.

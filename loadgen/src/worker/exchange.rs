@@ -94,6 +94,9 @@ impl<W: Wire> Worker<W> {
         }
         match self.receive(ready, now_ns, ahead) {
             Ok(now_ns) => {
+                if W::ACKNOWLEDGES {
+                    self.connections[index].encode_sequels(&self.sink.workload, now_ns);
+                }
                 self.write_what_was_read(index, now_ns);
                 self.has_room(index, now_ns);
                 if W::ACKNOWLEDGES && self.connections[index].has_output() {
@@ -157,7 +160,8 @@ impl<W: Wire> Worker<W> {
         let mut outcomes = ring.send(sends);
         let mut has_made_room = false;
         for &index in &dirty {
-            let was_clogged = self.connections[index].is_clogged();
+            let connection = &self.connections[index];
+            let was_clogged = connection.was_clogged || connection.is_clogged();
             match self.connections[index].flush(outcomes.next()) {
                 Ok(sent) => self.sink.record.counts().bytes_sent += sent,
                 Err(broken) => self.lost(index, &broken, now_ns),

@@ -31,7 +31,7 @@ use sockets::encryption::Encryption;
 use crate::arrivals::Schedules;
 use crate::connection::{Broken, Connection, Flight, State};
 use crate::cpu::CpuTime;
-use crate::options::{Mode, Options, PREFILL_PIPELINE_MIN, Pacing};
+use crate::options::{Mode, Options, Pacing};
 use crate::random::Random;
 use crate::readiness::Readiness;
 use crate::record::{Failure, Interval, Phase, Recorder};
@@ -58,6 +58,8 @@ const RECONNECT_NS_MAX: u64 = 100_000_000;
 const RECONNECT_NS_PER_CONNECTION: u64 = 200_000;
 /// How long one attempt to connect may take.
 const CONNECT_NS_MAX: u64 = 2_000_000_000;
+/// Requests in flight per connection while keys are loaded, at least.
+const PREFILL_PIPELINE_MIN: usize = 64;
 /// Where their number ends the requests, one is missed if it was due so long before the last.
 const OVERTAKEN_NS: u64 = 100_000_000;
 /// Timeouts without a single success after which loading the keys, or a run without a set
@@ -402,7 +404,7 @@ impl<W: Wire> Worker<W> {
         let std::ops::Range { start, end } = self.share.prefill.clone();
         self.operations = Operations::Prefill { next: start, end };
         self.sink.failures = Failures::Repeat;
-        self.pipeline = self.pipeline.max(PREFILL_PIPELINE_MIN as usize);
+        self.pipeline = self.pipeline.max(PREFILL_PIPELINE_MIN);
         self.times = Times { start_ns: 0, measure_ns: u64::MAX, end_ns: u64::MAX };
         self.drive()?;
         if self.is_stopped() {

@@ -38,7 +38,11 @@ impl Resolver {
             }
             self.failures.remove(place);
         }
+        let began = (self.now)();
         let socket = (self.look_up)(address).ok();
+        // No pause passes while the thread is blocked, or two slow hosts would keep it so for ever.
+        let took = (self.now)() - began;
+        self.failures.iter_mut().for_each(|(_, since)| *since += took);
         if socket.is_none() {
             if self.failures.len() >= FAILURES_MAX {
                 self.failures.pop_front();
@@ -81,6 +85,20 @@ pub(super) mod tests {
         assert_eq!(resolver.resolve(&Address { host: "other".into(), port: 1 }), Some(socket));
         NOW.set(NOW.get() + RETRY_AFTER);
         assert_eq!(resolver.resolve(&address(1)), Some(socket));
+    }
+
+    #[test]
+    fn the_lookup_of_one_host_does_not_use_up_the_pause_of_another() {
+        let (mut resolver, before) = (failing(), LOOKUPS.get());
+        let mut lookups_after_a_map = || {
+            for host in ["a", "b"] {
+                resolver.resolve(&Address { host: host.into(), port: 1 });
+            }
+            LOOKUPS.get() - before
+        };
+        assert_eq!([lookups_after_a_map(), lookups_after_a_map()], [2, 2]);
+        NOW.set(NOW.get() + RETRY_AFTER);
+        assert_eq!(lookups_after_a_map(), 4);
     }
 
     #[test]
