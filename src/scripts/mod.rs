@@ -30,7 +30,7 @@ use std::time::Duration;
 use ahash::AHashMap;
 use mlua::chunk::ChunkMode;
 use mlua::state::{GcIncParams, GcMode};
-use mlua::{Function, Lua, LuaOptions, LuaString, StdLib, Table, Value};
+use mlua::{Function, Lua, LuaOptions, LuaString, RegistryKey, StdLib, Table, Value};
 use proto::resp::request::Arguments;
 use proto::resp::{REDIS_VERSION, Version};
 
@@ -79,7 +79,8 @@ struct Machine {
     budget: Budget,
     alarm: Alarm,
     fields: Fields,
-    compiled: AHashMap<Digest, Function>,
+    /// As functions they would take places of the stack that the arguments of a call need.
+    compiled: AHashMap<Digest, RegistryKey>,
     /// Length of their texts.
     compiled_bytes: usize,
 }
@@ -148,8 +149,8 @@ impl Scripts {
 
     fn function(&mut self, digest: Digest, text: &[u8]) -> Result<Function, String> {
         let machine = self.machine()?;
-        if let Some(function) = machine.compiled.get(&digest) {
-            return Ok(function.clone());
+        if let Some(key) = machine.compiled.get(&digest) {
+            return machine.lua.registry_value(key).map_err(|error| describe(&error));
         }
         budget::admit_text(text)?;
         let (_, body) = header::split(text);
@@ -161,10 +162,12 @@ impl Scripts {
         let bytes = machine.compiled_bytes + text.len();
         if machine.compiled.len() >= COMPILED_MAX || bytes > COMPILED_BYTES_MAX {
             machine.compiled.clear();
+            machine.lua.expire_registry_values();
             machine.compiled_bytes = 0;
         }
+        let key = machine.lua.create_registry_value(&function).map_err(|error| describe(&error))?;
         machine.compiled_bytes += text.len();
-        machine.compiled.insert(digest, function.clone());
+        machine.compiled.insert(digest, key);
         Ok(function)
     }
 

@@ -447,6 +447,17 @@ fn more_scripts_than_a_core_keeps_compiled_still_run() {
     }
 }
 
+#[test]
+fn a_call_may_have_as_many_arguments_however_many_scripts_are_kept() {
+    let mut scripts = unhurried();
+    for number in 1..COMPILED_MAX {
+        run(&mut scripts, &format!("return {number}")).expect("a number");
+    }
+    let many = "local t = {} for i = 1, 7500 do t[i] = 'a' .. i end \
+                return redis.call('x', ':1\\r\\n', unpack(t))";
+    assert_eq!(run(&mut scripts, many).as_deref(), Ok(":1 "));
+}
+
 /// What a script's expression comes to, as text; strings in hexadecimal digits.
 fn shown(scripts: &mut Scripts, expression: &str) -> String {
     let text = format!(
