@@ -17,6 +17,7 @@
 //! What it does not do: keys of several slots; and a script that ends with an error leaves nothing
 //! done, where Redis keeps what it wrote before.
 
+mod breadth;
 mod calls;
 mod habits;
 pub mod images;

@@ -40,6 +40,7 @@ use shards::transaction::{
     CLAIM, RELEASE, TRANSACTION_COMMANDS_MAX, answers, read_together, together, without_effect,
 };
 
+use super::breadth::Breadth;
 use super::habits::Habits;
 use super::images::{Images, REMEDIES, Remedy, Wish, has_replica};
 use super::moment::{Moment, inspections};
@@ -64,9 +65,6 @@ const CROWDED_AFTER: Nanos = Nanos(50_000_000);
 const JAMMED_ROUNDS: usize = 4;
 /// Scripts in a round.
 const ROUND_SCRIPTS_MAX: usize = 256;
-/// Different keys of a round. One script may have as many; with the others there is room for what
-/// they write.
-const ROUND_KEYS_MAX: usize = TRANSACTION_COMMANDS_MAX / 2;
 /// Bytes that the values of a round may have together.
 pub(super) const FOUND_BYTES_MAX: usize = VALUE_BYTES_MAX;
 
@@ -261,6 +259,7 @@ struct Line {
     /// How many scripts the next round is to have: one, since several had too much; or those of a
     /// round that has guessed wrong, which newcomers would do again.
     scripts_max: Option<usize>,
+    breadth: Breadth,
     /// Whether the round has guessed at keys.
     has_guessed: bool,
     /// How often it has read such keys under its claim.
@@ -328,7 +327,7 @@ impl Rounds {
     pub fn traffic(&self, shard: ShardId, now: Nanos) -> Traffic {
         let is_late = |job: &Job| job.began.0 + CROWDED_AFTER.0 < now.0;
         let line = self.lines.get(&shard);
-        // A round begins with all, and puts those back that it has no time for.
+        // A round begins with more, and puts those back that it has no time for.
         if let Some(Line { width: Some(width), jobs, waiting, .. }) = line
             && jobs.len() + waiting.len() > JAMMED_ROUNDS * width
             && jobs.first().or(waiting.front()).is_some_and(is_late)
@@ -552,7 +551,8 @@ impl Line {
                     .refuse(job, "TRYAGAIN the script comes to other keys each time that it runs");
                 continue;
             }
-            if !self.jobs.is_empty() && keys.len() + job.key_count() > ROUND_KEYS_MAX {
+            let new = || job.all_keys().filter(|&key| !keys.contains(key)).count();
+            if !self.jobs.is_empty() && !self.breadth.admits(keys.len(), job.key_count(), new) {
                 self.waiting.push_front(job);
                 break;
             }
@@ -664,6 +664,7 @@ impl Line {
             return true;
         }
         if self.jobs.len() > 1 {
+            self.breadth.note_overflow(self.found.len(), bytes);
             self.scripts_max = Some(1);
             self.begin_anew(0);
             return true;
@@ -720,6 +721,8 @@ impl Line {
             }
             return;
         }
+        let values = found.iter().filter_map(|found| found.value.as_ref());
+        self.breadth.note_read(found.len(), values.map(Vec::len).sum());
         let spare = rounds.spare.take().map(|store| *store);
         let mut stage = Stage::new(&found, self.time, spare, context);
         let played = self.play(shard, &mut stage, rounds, context);
@@ -859,7 +862,12 @@ impl Line {
             played.push(Played { reply, calls, from, to: stage.mark() });
         }
         if !self.has_missed_string && !has_missed_time && !played.is_empty() {
+            let was_cut = self.width.is_some();
             self.width = (played.len() < self.jobs.len()).then_some(played.len());
+            // One may be cut by chance, and is not worth the narrow ones that would follow.
+            if let Some(width) = self.width.filter(|_| was_cut) {
+                self.breadth.note_cut(self.jobs[..width].iter().map(Job::key_count).sum());
+            }
         }
         self.begin_anew(played.len());
         played

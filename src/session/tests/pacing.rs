@@ -175,3 +175,45 @@ fn a_round_that_ends_for_want_of_the_shards_time_does_not_make_its_line_look_jam
     rig.feed(script.repeat(2).as_bytes());
     assert_eq!(rig.session.scripts(), 22);
 }
+
+/// Runs a script for each of these numbers, on a key with a value of so many bytes. Returns how
+/// many keys are asked for, at each step that asks for any.
+fn keys_read_by_scripts(rig: &mut Rig, numbers: &[usize], value_bytes: usize) -> Vec<usize> {
+    let script = |number| format!("EVAL \"return #redis.call('GET',KEYS[1])\" 1 {{k}}{number}\r\n");
+    for number in numbers {
+        rig.request(&[b"SET", format!("{{k}}{number}").as_bytes(), &vec![b'v'; value_bytes]]);
+        rig.exchange(script(number).as_bytes());
+    }
+    rig.feed(numbers.iter().map(script).collect::<String>().as_bytes());
+    assert_eq!(rig.session.scripts() as usize, numbers.len());
+    let mut steps = Vec::new();
+    while rig.session.scripts() > 0 {
+        rig.sent.clear();
+        rig.answer();
+        steps.extend(Some(rig.sent.len()).filter(|&keys| keys > 0));
+    }
+    assert_eq!(rig.output(), format!(":{value_bytes}\r\n").repeat(numbers.len()).as_bytes());
+    steps
+}
+
+#[test]
+fn a_line_of_slow_scripts_is_not_read_whole_for_each_of_them() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.scripts.lua.time_limits.round = std::time::Duration::ZERO;
+    let steps = keys_read_by_scripts(&mut rig, &Vec::from_iter(0..60), 10);
+    assert_eq!(steps[..4], [60, 59, 4, 4]);
+}
+
+#[test]
+fn scripts_whose_values_are_too_much_for_one_round_still_share_rounds() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    let steps = keys_read_by_scripts(&mut rig, &Vec::from_iter(0..49), 1 << 20);
+    assert_eq!(steps, [49, 1, 8, 8, 8, 8, 8, 8]);
+}
+
+#[test]
+fn scripts_that_share_a_key_count_as_one_where_rounds_have_become_narrow() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    let numbers = Vec::from_iter((0..17).chain([16; 43]));
+    assert_eq!(keys_read_by_scripts(&mut rig, &numbers, 1 << 20), [17, 1, 8, 8]);
+}
