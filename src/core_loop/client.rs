@@ -37,7 +37,7 @@ use super::corks::CORKED_BYTES_MAX;
 use super::handshakes::Party;
 use super::held_input::HeldInput;
 use super::linger::linger;
-use super::shares::Standing;
+use super::shares::{Debt, Standing};
 use super::shedding::Shedding;
 use super::signal::Signal;
 use super::state::Congestion;
@@ -99,6 +99,9 @@ pub struct Client {
     /// Whether the reading task waits for `resume` and not for input.
     is_paused: bool,
     standing: Standing,
+    debt: Debt,
+    /// Whether it was called, and has not come to the end of a request since.
+    is_within_share: bool,
     /// What has waited on the socket since it was last queued.
     backlog: Backlog,
     shedding: Shedding,
@@ -175,6 +178,8 @@ impl Client {
             is_broken: false,
             is_paused: false,
             standing: Standing::default(),
+            debt: Debt::default(),
+            is_within_share: false,
             backlog: Backlog::default(),
             shedding: Shedding::default(),
             was_socket_full: false,
@@ -315,14 +320,14 @@ impl Client {
 
     /// Its share of the input is next. Returns whether it goes on with that at once.
     pub fn take_share(&mut self) -> bool {
-        self.standing = Standing::Called;
+        (self.standing, self.is_within_share) = (Standing::Called, true);
         self.resume_if_due();
         !self.is_paused
     }
 
-    /// Whether its next read is that of its share.
+    /// Whether its next read is that of its share, or of the rest of a request that began with one.
     pub fn is_called(&self) -> bool {
-        self.standing == Standing::Called
+        self.standing == Standing::Called || self.is_within_share
     }
 
     /// Ready when the reading task is to look again.

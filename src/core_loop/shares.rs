@@ -14,9 +14,16 @@
 //! Nobody with more than a little to bring passes those who wait, as long as these fill their
 //! shares. Where they do not, turns would stay small and the queue would keep itself up (ADR 95).
 //!
+//! Nor need he queue who asks less than those get who do: a multi-get, say, now and then. What a
+//! connection brings beyond a little is a [`Debt`], which ends when each in the queue has been served
+//! as much. It is a finish tag of self-clocked fair queueing (Golestani, 1994).
+//!
+//! Those who need not queue may keep a core full by themselves. The queue has an eighth of what they
+//! bring then, or it would never be called (ADR 96).
+//!
 //! Invariants: who waits here has brought requests that are not answered, or others have, so that
-//! another turn comes; each turn calls some, and each of those that are called raises the next turn
-//! for as long as others wait.
+//! another turn comes; each turn that leaves room calls some, and each of those that are called
+//! raises the next turn for as long as others wait.
 
 use std::collections::VecDeque;
 
@@ -33,6 +40,9 @@ const UNDER_WAY_MAX: usize = 8 << 10;
 const UNDER_WAY_BYTES_MAX: usize = 8 << 20;
 /// How many bytes the connections that one turn calls may bring together.
 const CALLED_BYTES: usize = 256 << 10;
+/// When those who were not called have brought so much, a full core calls as well. With less, bulk
+/// loads would overrun a core that has room for all its other clients.
+const PASSING_BYTES_MAX: usize = 8 * CALLED_BYTES;
 /// How many turns it takes to call all of a queue, if shares can be of that size.
 const ROUND_TURNS: usize = 4;
 /// With a smaller share a write to a socket is hardly worth it,
@@ -63,6 +73,11 @@ pub enum Standing {
     Called,
 }
 
+/// Until when a connection has to queue for more than a little, in the bytes that each in the queue
+/// has been served. Those begin anew in the end.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Debt(u32);
+
 /// See the module's description.
 #[derive(Debug, Default)]
 pub struct Shares {
@@ -75,8 +90,12 @@ pub struct Shares {
     share_bytes: usize,
     /// What they have brought so far.
     brought_bytes: usize,
+    /// What the engine was given since then, of theirs and of all others.
+    given_bytes: usize,
     /// Whether those who were called before them brought at least half of what they might.
     were_filled: bool,
+    /// What one would have brought who had been in the queue all the time.
+    served_bytes: u32,
 }
 
 impl Shares {
@@ -88,19 +107,31 @@ impl Shares {
 
     fn is_full(&self, gathered: &RequestBatch) -> bool {
         self.under_way + gathered.requests().len() >= UNDER_WAY_MAX
-            || self.under_way_bytes + gathered.bytes_len() >= UNDER_WAY_BYTES_MAX
+            || self.is_full_of_bytes(gathered)
+    }
+
+    /// Whether the core is full however few its requests are. Only then do long values queue part
+    /// by part: among short requests one of megabytes would take a hundred rounds.
+    pub fn is_full_of_bytes(&self, gathered: &RequestBatch) -> bool {
+        self.under_way_bytes + gathered.bytes_len() >= UNDER_WAY_BYTES_MAX
     }
 
     fn is_full_already(&self) -> bool {
         self.under_way >= UNDER_WAY_MAX || self.under_way_bytes >= UNDER_WAY_BYTES_MAX
     }
 
+    /// What a connection owes that has just brought so many bytes, more than a little.
+    pub fn debt_for(&self, bytes: usize) -> Debt {
+        Debt(self.served_bytes.wrapping_add(bytes.min(SHARE_BYTES_MAX) as u32))
+    }
+
     /// How many bytes a connection may bring at once, which `has_share` or not.
-    pub fn room_bytes(&self, has_share: bool, gathered: &RequestBatch) -> usize {
+    pub fn room_bytes(&self, has_share: bool, debt: Debt, gathered: &RequestBatch) -> usize {
         if self.queue.is_empty() && !self.is_full(gathered) {
             return SCRATCH_BYTES;
         }
-        if has_share { self.share_bytes.max(SHARE_BYTES_MIN) } else { SMALL_BYTES }
+        let is_paid = debt.0.wrapping_sub(self.served_bytes) as usize > SHARE_BYTES_MAX;
+        if has_share || is_paid { self.share_bytes.max(SHARE_BYTES_MIN) } else { SMALL_BYTES }
     }
 
     /// Whether anybody waits for a share.
@@ -122,6 +153,9 @@ impl Shares {
     pub fn begin_turn(&mut self, gathered: &RequestBatch) {
         self.under_way += gathered.requests().len();
         self.under_way_bytes += gathered.bytes_len();
+        if self.has_queue() {
+            self.given_bytes += gathered.bytes_len() + gathered.requests().len() * FRAMING_BYTES;
+        }
     }
 
     /// The engine has answered so many.
@@ -143,7 +177,10 @@ impl Shares {
         let (least, most) = (CALLED_BYTES / SHARE_BYTES_MAX, CALLED_BYTES / SHARE_BYTES_MIN);
         let calls = (self.queue.len() / ROUND_TURNS).clamp(least, most);
         self.share_bytes = CALLED_BYTES / calls;
-        self.were_filled = std::mem::take(&mut self.brought_bytes) >= CALLED_BYTES / 2;
+        self.were_filled = self.brought_bytes >= CALLED_BYTES / 2;
+        let each_bytes = self.brought_bytes / self.queue.len().max(calls);
+        self.served_bytes = self.served_bytes.wrapping_add(each_bytes as u32);
+        (self.brought_bytes, self.given_bytes) = (0, 0);
         calls
     }
 
@@ -154,7 +191,8 @@ impl Shares {
 
     /// Whether the next turn would call somebody.
     pub fn may_call(&self) -> bool {
-        !self.queue.is_empty() && !self.is_full_already()
+        let is_overdue = || self.given_bytes >= self.brought_bytes + PASSING_BYTES_MAX;
+        self.has_queue() && (!self.is_full_already() || is_overdue())
     }
 }
 
@@ -182,8 +220,24 @@ mod tests {
             let mut shares = Shares::default();
             (0..waiting).for_each(|id| shares.queue(ConnectionId(id)));
             assert_eq!(shares.calls(), calls);
-            let room = |has_share| shares.room_bytes(has_share, &RequestBatch::default());
+            let (debt, none) = (shares.debt_for(SMALL_BYTES), RequestBatch::default());
+            let room = |has_share| shares.room_bytes(has_share, debt, &none);
             assert_eq!([room(true), room(false)], [share_kibibytes << 10, SMALL_BYTES]);
+        }
+    }
+
+    #[test]
+    fn who_has_waited_until_each_in_the_queue_was_served_as_much_has_a_share_at_once() {
+        for served_bytes in [0, u32::MAX - 2_000] {
+            let mut shares = Shares { served_bytes, ..Shares::default() };
+            (0..256).for_each(|id| shares.queue(ConnectionId(id)));
+            let debt = shares.debt_for(3_000);
+            let room_kibibytes = [(); 4].map(|()| {
+                shares.note_brought(0, CALLED_BYTES);
+                shares.calls();
+                shares.room_bytes(false, debt, &RequestBatch::default()) >> 10
+            });
+            assert_eq!(room_kibibytes, [1, 1, 16, 16]);
         }
     }
 
@@ -192,8 +246,8 @@ mod tests {
         let none = RequestBatch::default();
         for (value, fill) in [(&b"v"[..], UNDER_WAY_MAX), (&[b'v'; 20_000], 420)] {
             let mut shares = Shares::default();
-            shares.queue(ConnectionId(0));
             shares.begin_turn(&batch(fill - 5, value));
+            shares.queue(ConnectionId(0));
             assert!(!shares.is_full(&none) && shares.calls() > 0);
             assert!(shares.is_full(&batch(5, value)), "what is gathered counts as well");
             shares.begin_turn(&batch(5, value));
@@ -204,6 +258,25 @@ mod tests {
             assert!(!shares.is_full(&batch(fill / 2, value)));
             shares.answered(fill);
             assert_eq!((shares.under_way, shares.under_way_bytes), (0, 0));
+        }
+    }
+
+    #[test]
+    fn a_core_that_others_keep_full_calls_the_queue_but_not_for_what_the_called_bring() {
+        let mut shares = Shares::default();
+        shares.begin_turn(&batch(UNDER_WAY_MAX, b"v"));
+        shares.queue(ConnectionId(0));
+        let others = batch(1, &[b'v'; PASSING_BYTES_MAX / 4]);
+        for _ in 0..3 {
+            let has_called = [(); 4].map(|()| {
+                shares.begin_turn(&others);
+                shares.calls() > 0
+            });
+            assert_eq!(has_called, [false, false, false, true]);
+            let called = batch(8, &[b'v'; PASSING_BYTES_MAX / 4]);
+            shares.note_brought(called.requests().len(), called.bytes_len());
+            shares.begin_turn(&called);
+            assert_eq!(shares.calls(), 0);
         }
     }
 }

@@ -47,6 +47,11 @@ pub trait Errand: Debug {
         buffers: &mut BufferPool,
     );
 
+    /// Whether its steps are the parts of a long value.
+    fn hands_over_value(&self) -> bool {
+        false
+    }
+
     /// How long it has to wait before it can be gone on with.
     fn pause(&self, _now: Nanos) -> Option<Duration> {
         None

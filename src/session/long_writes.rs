@@ -264,6 +264,10 @@ impl Connection {
 }
 
 impl Errand for LongWrite {
+    fn hands_over_value(&self) -> bool {
+        true
+    }
+
     fn request_bytes(&self) -> usize {
         self.request_bytes
     }

@@ -338,6 +338,11 @@ impl Session {
         self.connection.errand.as_ref().map_or(0, |errand| errand.request_bytes())
     }
 
+    /// Whether that request is a long value, which goes in parts.
+    pub fn hands_over_value(&self) -> bool {
+        self.connection.errand.as_ref().is_some_and(|errand| errand.hands_over_value())
+    }
+
     /// Whether requests would be taken if the client took replies.
     pub fn waits_for_client(&self) -> bool {
         self.connection.waits_for_client()

@@ -74,6 +74,7 @@ impl Client {
                 self.in_flight > 0 && self.session.owes_reply_before(self.published_before);
         }
         self.in_flight += asked as u32;
+        self.is_within_share &= asked == 0 && !self.input.is_empty() && next != Next::Share;
         self.is_paused = matches!(
             next,
             Next::Resumed | Next::ResumedOrReadable | Next::ResumedWithin(_) | Next::Share
@@ -237,7 +238,7 @@ impl Client {
         let has_share = self.standing == Standing::Called || !self.input.is_empty();
         let room_bytes = match self.shedding.is_refusing() {
             true => SCRATCH_BYTES,
-            false => lent.shares.room_bytes(has_share, lent.context.requests),
+            false => lent.shares.room_bytes(has_share, self.debt, lent.context.requests),
         };
         let (commands, kept_bytes) = (lent.context.counters.commands, self.input.len());
         let parser = Parser {
@@ -251,6 +252,9 @@ impl Client {
             Ok(Received { transfer: Transfer::Bytes(count), filled }) => {
                 let ended = lent.context.counters.commands - commands;
                 self.note_progress(count, ended > 0, lent);
+                if count > SMALL_BYTES {
+                    self.debt = lent.shares.debt_for(count);
+                }
                 let taken_bytes =
                     if self.held.is_some() { count } else { self.stream.taken_bytes(count) };
                 self.backlog.shrink(taken_bytes);
@@ -295,6 +299,9 @@ impl Client {
                 || self.input.len() + unread_bytes(&self.stream, &self.held) > SMALL_BYTES
         };
         match self.standing {
+            Standing::Behind if self.session.hands_over_value() => {
+                lent.shares.is_full_of_bytes(lent.context.requests)
+            }
             Standing::Behind => is_crowded() && has_much(),
             Standing::Demanding => is_crowded() && self.stream.unread_bytes() > SMALL_BYTES,
             _ => false,

@@ -117,6 +117,13 @@ fn check_behind_others_with(requests: usize, next: Next) {
         assert_eq!(read_on(&shared, late), next);
         let (light, _far) = open_with(&shared, &get("k"));
         assert_eq!(read_on(&shared, light), Next::Readable);
+        let some = get("k").repeat(200);
+        let (seldom, mut far) = open_with(&shared, &some);
+        assert_eq!(read_on(&shared, seldom), Next::Readable, "it has asked less than the others");
+        far.write_all(&some).expect("written");
+        let stream = shared.state.borrow().clients.get(seldom).expect("it is open").stream();
+        wait_until("more has arrived", || stream.unread_bytes() == some.len());
+        assert_eq!(read_on(&shared, seldom), next, "now it has not");
     });
 }
 
@@ -128,4 +135,47 @@ fn who_brings_much_does_not_pass_those_who_wait_when_a_turn_has_made_room() {
 #[test]
 fn a_queue_of_those_who_bring_little_does_not_keep_itself_up() {
     check_behind_others_with(120, Next::Readable);
+}
+
+#[test]
+fn the_parts_of_a_long_value_do_not_queue_behind_short_requests() {
+    on_an_executor(|| async {
+        let shared = Plan::single().assemble().shared;
+        let (id, mut far) = open_with(&shared, b"");
+        let writer = std::thread::spawn(move || {
+            far.write_all(&set("k", &"v".repeat(2 << 20))).expect("written");
+            far
+        });
+        let in_flight = || shared.state.borrow_mut().clients.get_mut(id).map(|it| it.in_flight());
+        wait_until("its first part is on its way", || {
+            shared.read_client(id);
+            in_flight() > Some(0)
+        });
+        let _far = writer.join().expect("the writer");
+        wait_until("it is stored", || {
+            shared.state.borrow_mut().turn(&mut FollowUps::default());
+            let _others = crowd(&shared);
+            let next = read_on(&shared, id);
+            assert_ne!(next, Next::Share);
+            next == Next::Readable
+        });
+    });
+}
+
+#[test]
+fn a_value_that_began_with_a_share_is_counted_with_it_although_its_rest_comes_later() {
+    on_an_executor(|| async {
+        let shared = Plan::single().assemble().shared;
+        let request = set("k", &"v".repeat(20_000));
+        let (id, mut far) = open_with(&shared, &request[..10_000]);
+        let is_called = || shared.state.borrow().clients.get(id).is_some_and(Client::is_called);
+        shared.state.borrow_mut().clients.get_mut(id).expect("it is open").take_share();
+        assert_eq!((read_on(&shared, id), is_called()), (Next::Readable, true));
+        far.write_all(&request[10_000..]).expect("written");
+        wait_until("it is taken", || {
+            shared.read_client(id);
+            !shared.state.borrow().batch.is_empty()
+        });
+        assert!(!is_called());
+    });
 }
