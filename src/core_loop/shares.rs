@@ -14,12 +14,12 @@
 //! Nobody with more than a little to bring passes those who wait, as long as these fill their
 //! shares. Where they do not, turns would stay small and the queue would keep itself up (ADR 95).
 //!
-//! Nor need he queue who asks less than those get who do: a multi-get, say, now and then. What a
-//! connection brings beyond a little is a [`Debt`], which ends when each in the queue has been served
-//! as much. It is a finish tag of self-clocked fair queueing (Golestani, 1994).
+//! The exception is who asks less than he would get in the queue: a multi-get now and then. What a
+//! connection brings beyond a little is a [`Debt`], which ends when each in the queue has been
+//! served as much. It is a finish tag of self-clocked fair queueing (Golestani, 1994).
 //!
-//! Those who need not queue may keep a core full by themselves. The queue has an eighth of what they
-//! bring then, or it would never be called (ADR 96).
+//! Those who need not queue may keep a core full by themselves. The queue has an eighth of what
+//! they bring then, or it would never be called (ADR 96).
 //!
 //! Invariants: who waits here has brought requests that are not answered, or others have, so that
 //! another turn comes; each turn that leaves room calls some, and each of those that are called
