@@ -222,7 +222,7 @@ impl Node {
 
 fn read_answer<T: serde::de::DeserializeOwned>(answer: &fetch::Answer) -> Result<T, CommandError> {
     if answer.status == StatusCode::UNAUTHORIZED {
-        let reason = "the node wants the password of the cluster: give --password-file";
+        let reason = "the password of the cluster is missing or wrong: see --password-file";
         return Err(CommandError::Failed(reason.into()));
     }
     if answer.status.is_success() {

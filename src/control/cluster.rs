@@ -12,12 +12,13 @@ use shards::ids::{NodeId, ShardId};
 use shards::placement::Placement;
 use tokio::task::JoinSet;
 
-use super::collector::Collector;
+use super::collector::{CORE_DEADLINE, Collector};
 use super::fetch::Caller;
 use super::view::{ReplicaState, ReplicasView, RoleView, ShardView, ShardsView};
 
-/// How long another node may take to answer.
-pub const PEER_DEADLINE: Duration = Duration::from_millis(500);
+/// How long another node may take to answer. It waits for a core that is stuck before it tells of
+/// its others.
+pub const PEER_DEADLINE: Duration = CORE_DEADLINE.saturating_add(Duration::from_millis(300));
 
 /// Every shard, in full where its leader's node can be reached.
 pub async fn all_shards(collector: &Collector) -> ShardsView {

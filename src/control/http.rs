@@ -8,7 +8,7 @@
 //! another origin without asking first: an operator's browser cannot be made to move leaders.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use axum::extract::rejection::JsonRejection;
@@ -75,6 +75,8 @@ pub struct Face {
     pub challenge: u64,
     /// What the nodes have last answered for probes.
     pub probed: Arc<Mutex<Option<Answered>>>,
+    /// Requests that have shown a wrong password.
+    pub wrong_passwords: AtomicU64,
 }
 
 /// When the nodes have answered, and what.
@@ -223,6 +225,9 @@ async fn let_in(State(face): State<Arc<Face>>, request: Request, next: Next) -> 
         return response;
     }
     let is_known = !passwords.are_required() || password.is_some_and(|text| passwords.admit(text));
+    if !is_known && password.is_some() {
+        face.wrong_passwords.fetch_add(1, Ordering::Relaxed);
+    }
     if let Some(request) = if is_known { Some(request) } else { proven(&face, request).await } {
         asked.is_admitted.store(true, Ordering::Relaxed);
         let named = request.headers().get(NONCE_FIELD).filter(|_| passwords.are_set());
@@ -337,7 +342,8 @@ async fn readyz(State(face): State<Arc<Face>>) -> Response {
 
 async fn metrics_page(State(face): State<Arc<Face>>) -> Response {
     let report = face.collector.report().await;
-    let page = metrics::render(&face.collector, &report, face.started_unix_s);
+    let wrong_passwords = face.wrong_passwords.load(Ordering::Relaxed);
+    let page = metrics::render(&face.collector, &report, face.started_unix_s, wrong_passwords);
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], page).into_response()
 }
 

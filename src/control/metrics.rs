@@ -201,10 +201,16 @@ const SHARD_METRICS: &[ShardMetric] = &[
 ];
 
 /// The whole page.
-pub fn render(collector: &Collector, report: &NodeReport, started_unix_s: u64) -> String {
+pub fn render(
+    collector: &Collector,
+    report: &NodeReport,
+    started_unix_s: u64,
+    wrong_passwords: u64,
+) -> String {
     let mut page = String::new();
     // Writing to a String cannot fail.
     let _ = write_node(&mut page, collector, report, started_unix_s);
+    let _ = write_http(&mut page, wrong_passwords);
     let _ = write_cores(&mut page, report);
     let _ = write_shards(&mut page, report);
     let _ = write_unreachable(&mut page, collector, report);
@@ -218,6 +224,12 @@ fn write_head(page: &mut String, name: &str, kind: Kind, help: &str) -> fmt::Res
         Kind::Histogram => "histogram",
     };
     writeln!(page, "# HELP {name} {help}\n# TYPE {name} {kind}")
+}
+
+fn write_http(page: &mut String, wrong_passwords: u64) -> fmt::Result {
+    let name = "coracle_http_wrong_passwords_total";
+    write_head(page, name, Kind::Counter, "HTTP requests with a wrong password.")?;
+    writeln!(page, "{name} {wrong_passwords}")
 }
 
 fn write_node(

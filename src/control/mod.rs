@@ -31,7 +31,7 @@ pub mod view;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -150,6 +150,7 @@ impl ControlHandle {
             started_unix_s: since_epoch.as_secs(),
             challenge: crate::startup::random().map_err(io::Error::other)?,
             probed: Arc::default(),
+            wrong_passwords: AtomicU64::new(0),
         });
         let ended = |_| io::Error::other("the control thread has ended");
         Ok(self.stage.try_send(Stage::Serving(face, listener)).map_err(ended)?)

@@ -5,6 +5,7 @@ use std::process;
 use std::sync::atomic::Ordering;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::http::Face;
@@ -107,19 +108,19 @@ async fn drain_and_stop(face: &Face) {
     face.draining.store(true, Ordering::Relaxed);
     let deadline = Instant::now() + DRAIN_DEADLINE;
     let mut answers = Vec::new();
-    for core in face.collector.cores() {
+    let drain = || {
         let (answer, receiver) = flume::bounded(1);
-        let sent = core.send_async(ControlRequest::Drain(answer));
-        if let Ok(Ok(())) = timeout_at(deadline, sent).await {
-            answers.push(receiver);
-        }
-    }
+        answers.push(receiver);
+        ControlRequest::Drain(answer)
+    };
+    let telling = tell_all(face.collector.cores(), drain, deadline);
     let mut drained = 0;
     for answer in &answers {
         if let Ok(Ok(())) = timeout_at(deadline, answer.recv_async()).await {
             drained += 1;
         }
     }
+    drop(telling);
     let cores = face.collector.cores().len();
     if drained == cores {
         tracing::info!(cores, "all leaderships are handed over");
@@ -127,10 +128,22 @@ async fn drain_and_stop(face: &Face) {
         tracing::warn!(drained, cores, "not all cores handed their leaderships over in time");
     }
     let deadline = Instant::now() + STOP_DEADLINE;
-    for core in face.collector.cores() {
-        // A core that is gone, or too busy to take the order, is seen by the deadline of the stop.
-        let _ = timeout_at(deadline, core.send_async(ControlRequest::Stop)).await;
-    }
+    // A core that is gone, or too busy to take the order, is seen by the deadline of the stop.
+    tell_all(face.collector.cores(), || ControlRequest::Stop, deadline).join_all().await;
+}
+
+/// Sends each core a request, side by side: the queue of one that is stuck is full, and the others
+/// are not to wait for that. What is not sent by the deadline is dropped.
+fn tell_all(
+    cores: &[flume::Sender<ControlRequest>],
+    mut request: impl FnMut() -> ControlRequest,
+    deadline: Instant,
+) -> JoinSet<()> {
+    let tell = |core: &flume::Sender<ControlRequest>| {
+        let sent = timeout_at(deadline, core.clone().into_send_async(request()));
+        async move { drop(sent.await) }
+    };
+    cores.iter().map(tell).collect()
 }
 
 /// Ends the process where it stands, but for the lines of its log.

@@ -440,6 +440,19 @@ fn an_impossible_transfer_is_refused_with_a_reason() {
 }
 
 #[test]
+fn a_transfer_to_a_replica_that_is_not_heard_of_is_refused_and_not_waited_for() {
+    let cluster = cluster();
+    locked(&cluster.script).unheard.insert(NodeId(2));
+    let deadline = Instant::now() + DEADLINE;
+    while !cluster.get(1, "/v1/shards?local=true").1.contains("unreachable") {
+        assert!(Instant::now() < deadline, "the silence must show");
+    }
+    let (status, body) = cluster.post(2, "/v1/shards/0/transfer", r#"{"to":2}"#);
+    assert!(status == 409 && body.contains("is not heard of; nothing was done"), "{status} {body}");
+    assert!(locked(&cluster.script).commands.is_empty());
+}
+
+#[test]
 fn readiness_names_what_is_missing() {
     let cluster = cluster();
     assert_eq!(cluster.get(1, "/readyz").0, 200);
@@ -643,6 +656,26 @@ fn a_stop_drains_every_core_before_it_stops_any() {
     assert_eq!(script.drained, vec![(NodeId(1), CoreIndex(0)), (NodeId(1), CoreIndex(1))]);
     assert!(script.stopped_before_all_were_drained.is_empty());
     assert!(script.stopped.iter().all(|(node, _)| *node == NodeId(1)));
+}
+
+#[test]
+fn a_core_whose_queue_is_full_does_not_hold_up_the_handover_of_the_others() {
+    let (_, mut listeners) = listeners();
+    let (config, script) = (config(1, 7_480), SharedScript::default());
+    let (stuck, requests) = flume::bounded(1);
+    stuck.send(ControlRequest::Stop).expect("room for one");
+    let cores = vec![stuck, play_core(config.clone(), CoreIndex(1), script.clone())];
+    let control = spawn(Signals::Ignore).expect("a control thread");
+    control.serve(ControlOptions { config, listener: listeners.remove(0), cores }).expect("begun");
+    control.stop();
+    let deadline = Instant::now() + DEADLINE;
+    while locked(&script).drained.is_empty() {
+        assert!(Instant::now() < deadline, "the other core is told");
+        std::thread::yield_now();
+    }
+    // Had the other waited for this one's order to be given up, a stop would come in its place.
+    let mut orders = requests.iter().skip(1).filter(|it| !matches!(it, ControlRequest::Status(_)));
+    assert!(matches!(orders.next(), Some(ControlRequest::Drain(_))));
 }
 
 /// Sends bytes and reads until the other side closes; the answer's first line.

@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use hyper::StatusCode;
-use shards::contract::AdminCommand;
+use shards::contract::{AdminCommand, Health, ReplicaStatus, Role};
 use shards::ids::{CoreIndex, NodeId, ShardId};
 use tokio::time::Instant;
 
-use super::collector::{CORE_DEADLINE, Collector};
+use super::collector::{CORE_DEADLINE, Collector, NodeReport};
 use super::messages::ControlRequest;
 use super::view::{ErrorView, TransferDone, TransferWish};
 
@@ -51,6 +51,16 @@ pub enum TransferError {
     /// The leader changed while the wish was on its way.
     #[error("this node does not lead shard {0} any more; nothing was done")]
     NotLeader(ShardId),
+    /// The leader would not hand the shard to that replica.
+    #[error("the replica of shard {shard} on node {to} {reason}; nothing was done")]
+    Unfit {
+        /// The shard.
+        shard: ShardId,
+        /// The node that was named.
+        to: NodeId,
+        /// What is the matter with it.
+        reason: &'static str,
+    },
     /// The core that leads does not answer.
     #[error("core {0} does not answer; nothing was done")]
     CoreSilent(CoreIndex),
@@ -89,7 +99,7 @@ impl TransferError {
         match self {
             TransferError::NoShard(_) => StatusCode::NOT_FOUND,
             TransferError::NoReplica { .. } => StatusCode::BAD_REQUEST,
-            TransferError::NotLeader(_) => StatusCode::CONFLICT,
+            TransferError::NotLeader(_) | TransferError::Unfit { .. } => StatusCode::CONFLICT,
             TransferError::NoLeader(_) | TransferError::CoreSilent(_) => {
                 StatusCode::SERVICE_UNAVAILABLE
             }
@@ -121,6 +131,9 @@ pub async fn transfer(
     let report = collector.report().await;
     if let Some(core) = report.leading_core(shard) {
         if to != collector.config().node {
+            if let Some(reason) = unfitness(&report, shard, to) {
+                return Err(TransferError::Unfit { shard, to, reason });
+            }
             command(collector, core, AdminCommand::Transfer { shard, to }).await?;
         }
         return wait_for_leader(collector, shard, to).await;
@@ -139,6 +152,20 @@ pub async fn transfer(
             pass_on(collector, &path, &wish, node).await
         }
     }
+}
+
+/// Why the replica on node `to` cannot lead `shard`, if its leader here says so. One that is only
+/// behind may have caught up by the time the core is told.
+fn unfitness(report: &NodeReport, shard: ShardId, to: NodeId) -> Option<&'static str> {
+    let (_, status) = report.replicas().find(|(_, status)| status.shard == shard)?;
+    let reason = |replica: &ReplicaStatus| match replica {
+        ReplicaStatus { is_heard: false, .. } => Some("is not heard of"),
+        ReplicaStatus { health: Health::Quarantined, .. } => Some("is quarantined"),
+        ReplicaStatus { role: Role::Learner, .. } => Some("is still a learner"),
+        _ => None,
+    };
+    // A node that is being replaced has two, and one that is fit will do.
+    status.replicas.iter().filter(|replica| replica.node == to).map(reason).min().flatten()
 }
 
 /// Gives a command to a core and waits until the core has taken it.

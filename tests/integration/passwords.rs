@@ -57,6 +57,10 @@ fn a_cluster_with_a_password_serves_who_knows_it_and_nobody_else() {
             let (status, _) = http::ask(cluster.socket(node, 7480), &request).expect("an answer");
             assert_eq!(status, 401, "{shown}");
         }
+        let request = "GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\
+                       Authorization: Bearer secret\r\n\r\n";
+        let (_, page) = http::ask(cluster.socket(node, 7480), request).expect("an answer");
+        assert!(page.contains("\ncoracle_http_wrong_passwords_total 1\n"), "{page}");
     }
     let operate = |arguments: &[&str], flags: &[String]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_coracle"));
