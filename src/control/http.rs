@@ -121,7 +121,7 @@ pub fn router_of_the_start() -> Router {
 struct Asked {
     /// More than a probe, and it was let in.
     is_admitted: AtomicBool,
-    /// A probe that is not answered yet. That takes half a second while a node is silent.
+    /// A probe that is not answered yet. That takes most of a second while a node is silent.
     is_probing: AtomicBool,
 }
 

@@ -10,7 +10,7 @@ use shards::contract::{AdminCommand, Health, ReplicaStatus, Role};
 use shards::ids::{CoreIndex, NodeId, ShardId};
 use tokio::time::Instant;
 
-use super::collector::{CORE_DEADLINE, Collector, NodeReport};
+use super::collector::{CORE_DEADLINE, Collector};
 use super::messages::ControlRequest;
 use super::view::{ErrorView, TransferDone, TransferWish};
 
@@ -131,7 +131,8 @@ pub async fn transfer(
     let report = collector.report().await;
     if let Some(core) = report.leading_core(shard) {
         if to != collector.config().node {
-            if let Some(reason) = unfitness(&report, shard, to) {
+            let led = report.replicas().find(|(_, status)| status.shard == shard);
+            if let Some(reason) = led.and_then(|(_, status)| unfitness(&status.replicas, to)) {
                 return Err(TransferError::Unfit { shard, to, reason });
             }
             command(collector, core, AdminCommand::Transfer { shard, to }).await?;
@@ -154,10 +155,9 @@ pub async fn transfer(
     }
 }
 
-/// Why the replica on node `to` cannot lead `shard`, if its leader here says so. One that is only
+/// Why node `to` cannot lead a shard, by what its leader says of the `replicas`. One that is only
 /// behind may have caught up by the time the core is told.
-fn unfitness(report: &NodeReport, shard: ShardId, to: NodeId) -> Option<&'static str> {
-    let (_, status) = report.replicas().find(|(_, status)| status.shard == shard)?;
+fn unfitness(replicas: &[ReplicaStatus], to: NodeId) -> Option<&'static str> {
     let reason = |replica: &ReplicaStatus| match replica {
         ReplicaStatus { is_heard: false, .. } => Some("is not heard of"),
         ReplicaStatus { health: Health::Quarantined, .. } => Some("is quarantined"),
@@ -165,7 +165,7 @@ fn unfitness(report: &NodeReport, shard: ShardId, to: NodeId) -> Option<&'static
         _ => None,
     };
     // A node that is being replaced has two, and one that is fit will do.
-    status.replicas.iter().filter(|replica| replica.node == to).map(reason).min().flatten()
+    replicas.iter().filter(|replica| replica.node == to).map(reason).min().flatten()
 }
 
 /// Gives a command to a core and waits until the core has taken it.
@@ -231,4 +231,31 @@ pub(super) async fn pass_on<W: serde::Serialize>(
         Err(_) => format!("node {node} answered {}", answer.status),
     };
     Err(TransferError::Refused { status: answer.status, reason })
+}
+
+#[cfg(test)]
+mod tests {
+    use shards::ids::Index;
+
+    use super::*;
+
+    #[test]
+    fn a_node_is_unfit_to_lead_if_each_of_its_replicas_is_and_not_for_being_behind() {
+        let node = NodeId(2);
+        let behind = ReplicaStatus {
+            node,
+            role: Role::Follower,
+            matched: Index(1),
+            lag: 5_000,
+            is_far_behind: true,
+            health: Health::Sound,
+            is_heard: true,
+        };
+        let learner = ReplicaStatus { role: Role::Learner, ..behind };
+        let damaged = ReplicaStatus { health: Health::Quarantined, ..behind };
+        let elsewhere = ReplicaStatus { node: NodeId(1), ..behind };
+        assert_eq!(unfitness(&[elsewhere, learner], node), Some("is still a learner"));
+        assert_eq!(unfitness(&[elsewhere, damaged], node), Some("is quarantined"));
+        assert_eq!(unfitness(&[learner, behind], node), None);
+    }
 }

@@ -137,9 +137,9 @@ fn a_queue_of_those_who_bring_little_does_not_keep_itself_up() {
     check_behind_others_with(120, Next::Readable);
 }
 
-#[test]
-fn the_parts_of_a_long_value_do_not_queue_behind_short_requests() {
-    on_an_executor(|| async {
+/// Checks that a value in parts queues at a crowded core if that `is_full_of_bytes`, and only then.
+fn check_long_value(is_full_of_bytes: bool) {
+    on_an_executor(move || async move {
         let shared = Plan::single().assemble().shared;
         let (id, mut far) = open_with(&shared, b"");
         let writer = std::thread::spawn(move || {
@@ -152,14 +152,32 @@ fn the_parts_of_a_long_value_do_not_queue_behind_short_requests() {
             in_flight() > Some(0)
         });
         let _far = writer.join().expect("the writer");
-        wait_until("it is stored", || {
+        let mut next = Next::Again;
+        wait_until("it is stored, or queues", || {
             shared.state.borrow_mut().turn(&mut FollowUps::default());
             let _others = crowd(&shared);
-            let next = read_on(&shared, id);
-            assert_ne!(next, Next::Share);
-            next == Next::Readable
+            if is_full_of_bytes {
+                // As if many such batches waited for a majority: a node alone answers each at once.
+                let state = &mut *shared.state.borrow_mut();
+                while !state.shares.is_full_of_bytes(&state.batch) {
+                    state.shares.begin_turn(&state.batch);
+                }
+            }
+            next = read_on(&shared, id);
+            matches!(next, Next::Readable | Next::Share)
         });
+        assert_eq!(next == Next::Share, is_full_of_bytes);
     });
+}
+
+#[test]
+fn the_parts_of_a_long_value_do_not_queue_behind_short_requests() {
+    check_long_value(false);
+}
+
+#[test]
+fn the_parts_of_a_long_value_queue_at_a_core_that_is_full_of_bytes() {
+    check_long_value(true);
 }
 
 #[test]
