@@ -59,6 +59,11 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_round_whose_first_script_has_too_many_keys_takes_others_with_the_same_ones() {
+        assert_eq!([0, 1].map(|new| Breadth(4).admits(10, 10, || new)), [true, false]);
+    }
+
+    #[test]
     fn rounds_widen_again_while_they_are_filled_with_short_values() {
         let mut breadth = Breadth::default();
         breadth.note_cut(1);
