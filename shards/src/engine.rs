@@ -813,7 +813,7 @@ impl Core {
         shards.clear();
         self.shards_of_turn = shards;
         self.run_recoveries(now, outputs);
-        self.router.put_back(&mut self.returned);
+        self.route_returned();
         outputs.disk.extend(self.journal.release());
         outputs.log_is_due = self.journal.is_due();
         self.stir(outputs);

@@ -9,6 +9,7 @@
 //! Writes of kilobytes always need room, and so do short ones that may be much work (ADR 62). Other
 //! requests do only while their leader is *watched*, since it takes time to count them: for a while
 //! after a tick has found one late. Writes also do whenever this core has forwarded much (ADR 54).
+//! Reads for this node's replica count as the leader's while it leaves them to that (ADR 97).
 //!
 //! A leader refuses what it has no memory for, however fast it is. So no core forwards more of a
 //! kind to a shard than its *credit*, which is its equal share of that memory, but for requests
@@ -134,6 +135,10 @@ struct Share {
     /// The connection that has claimed it: what fills the windows may be waiting for that one. It
     /// counts until some time, since its release need not come by here.
     claimant: Option<(u32, Nanos)>,
+    /// Until when this node's replica is taken to leave linearizable reads to the leader,
+    leaves_reads_until: Nanos,
+    /// and stale ones, which a replica that is only late answers at once.
+    leaves_stale_reads_until: Nanos,
     lines: [VecDeque<Waiting>; LINES.len()],
     waiting_bytes: usize,
 }
@@ -245,6 +250,17 @@ impl Admission {
     /// Has all requests for a leader counted: one was late.
     pub fn note_late(&mut self, leader: NodeId, now: Nanos) {
         self.watched.insert(Some(leader), Nanos(now.0 + self.request_deadline.0));
+    }
+
+    /// Has further reads of this kind counted as the leader's: this node's replica has left it one.
+    pub fn note_left(&mut self, shard: ShardId, read_from: ReadFrom, now: Nanos) {
+        let until = Nanos(now.0 + self.trip_max().0);
+        let share = &mut self.shares[usize::from(shard.0)];
+        match read_from {
+            ReadFrom::Leader => {}
+            ReadFrom::Replica => share.leaves_reads_until = until,
+            ReadFrom::Stale => share.leaves_stale_reads_until = until,
+        }
     }
 
     /// Time has passed.
@@ -509,10 +525,17 @@ impl Core {
             self.config.placement.rank(request.shard, self.own.node).is_some()
                 && !self.siblings.is_silent(home())
         };
+        let share = &self.admission.shares[usize::from(request.shard.0)];
+        let left_until = match request.read_from {
+            ReadFrom::Stale => share.leaves_stale_reads_until,
+            _ => share.leaves_reads_until,
+        };
         let mut as_routed = *request;
         match request.read_from {
             ReadFrom::Leader => {}
-            _ if !has_replica() => as_routed.read_from = ReadFrom::Leader,
+            _ if self.clock < left_until || !has_replica() => {
+                as_routed.read_from = ReadFrom::Leader;
+            }
             ReadFrom::Stale if request.is_read => return true,
             _ => {}
         }

@@ -8,7 +8,8 @@
 //! Each question carries a number that is never used again, also not by a repetition or by a later
 //! life of the replica. An answer serves every read that was asked about by it or by an earlier
 //! question; a late one is as good. Questions and answers may be lost, hence the repetition after
-//! a few ticks. Whoever has waited for longer goes to the leader.
+//! a few ticks. Who has waited for longer with an answer goes to the leader. Who has none stays: he
+//! would take the way of the question, and fill it with values so that no answer is in time again.
 //!
 //! A follower has no say in time: whether a key has expired is decided by the applied stamp alone.
 //! The answer tells what time it is for the leader. A read that finds a key due by then, but not by
@@ -32,7 +33,7 @@ use crate::ids::{Index, Millis, Nanos, Term};
 
 /// Ticks after which a question is asked again.
 const RETRY_TICKS: u32 = 3;
-/// Ticks after which reads are left to the leader.
+/// Ticks behind their answer after which reads are left to the leader.
 const PATIENCE_TICKS: u32 = 6;
 
 /// How far a replica must have come to answer reads.
@@ -64,6 +65,7 @@ enum Stage {
 #[derive(Debug)]
 struct Pending {
     stage: Stage,
+    /// Since it has come in, or since its answer once it has one.
     age_ticks: u32,
     batch: ReadBatch,
     /// At least the connections of this core that have reads in it, once a recall has asked.
@@ -239,7 +241,7 @@ impl FollowerReads {
     /// Takes the answer to the question `attempt`.
     pub fn confirm(&mut self, attempt: u64, point: ReadPoint) {
         for pending in self.answered_by(attempt) {
-            pending.stage = Stage::Confirmed(point);
+            (pending.stage, pending.age_ticks) = (Stage::Confirmed(point), 0);
         }
     }
 
@@ -310,10 +312,12 @@ impl FollowerReads {
         self.take(|pending| matches!(pending.stage, Stage::Gathering | Stage::Asked(_)))
     }
 
-    /// Takes out what has waited for so long that the leader may as well answer it. What waits
-    /// only for its turn stays: the leader is to be spared it.
+    /// Takes out what has waited for entries for so long that the leader may as well answer it.
+    /// What waits only for its turn stays: the leader is to be spared it.
     pub fn take_aged(&mut self, applied: Index) -> Vec<ReadBatch> {
-        let is_aged = |pending: &Pending| pending.age_ticks >= PATIENCE_TICKS;
+        let is_aged = |pending: &Pending| {
+            pending.age_ticks >= PATIENCE_TICKS && !matches!(pending.stage, Stage::Asked(_))
+        };
         self.take(|pending| is_aged(pending) && pending.reached(applied).is_none())
     }
 
@@ -487,6 +491,18 @@ mod tests {
         (0..PATIENCE_TICKS).for_each(|_| _ = reads.tick());
         assert!(reads.take_aged(Index(5)).is_empty());
         assert_eq!(reads.take_aged(Index(4)).len(), 1);
+    }
+
+    #[test]
+    fn a_slow_answer_takes_nothing_from_the_time_that_reads_wait_for_entries() {
+        let mut reads = FollowerReads::new(LIFE);
+        reads.push(&parcel(1));
+        let asked = reads.ask().expect("a question");
+        (0..2 * PATIENCE_TICKS).for_each(|_| _ = reads.tick());
+        assert!(reads.take_aged(Index(4)).is_empty());
+        reads.confirm(asked, point(5, 0));
+        let is_left = |_: &u32| reads.tick().is_none() && reads.take_aged(Index(4)).len() == 1;
+        assert_eq!((1..=PATIENCE_TICKS).find(is_left), Some(PATIENCE_TICKS));
     }
 
     #[test]

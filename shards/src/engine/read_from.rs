@@ -47,8 +47,10 @@ impl Core {
             };
             is_of_use.then(|| self.siblings.push(shard, home, token, read_from, parcel))
         };
-        if let Some(Err(status)) = taken {
-            outputs.replies.push(Reply::bare(token, status), None);
+        match taken {
+            Some(Ok(())) => {}
+            Some(Err(status)) => outputs.replies.push(Reply::bare(token, status), None),
+            None => self.admission.note_left(shard, read_from, self.clock),
         }
         taken.is_some()
     }
@@ -124,6 +126,15 @@ impl Core {
         }
     }
 
+    /// Routes what this core's replicas have given back, in front of all that waits.
+    #[inline]
+    pub(super) fn route_returned(&mut self) {
+        for (shard, _) in self.returned.iter().filter(|(_, parked)| parked.is_read()) {
+            self.admission.note_left(*shard, ReadFrom::Replica, self.clock);
+        }
+        self.router.put_back(&mut self.returned);
+    }
+
     /// Takes a request that only the leader may answer.
     pub(super) fn take_for_leader(
         &mut self,
@@ -193,7 +204,8 @@ impl Core {
     ) -> Option<Token> {
         match self.siblings.answer((header.shard, header.batch), from, item.ordinal, item.status) {
             Answered::Token(token) => Some(token),
-            Answered::Returned(batch) => {
+            Answered::Returned(read_from, batch) => {
+                self.admission.note_left(header.shard, read_from, self.clock);
                 self.leave_to_leader(header.shard, &batch, outputs);
                 None
             }

@@ -54,6 +54,11 @@ impl Parked {
         }
     }
 
+    /// Whether it changes nothing.
+    pub fn is_read(&self) -> bool {
+        self.is_read
+    }
+
     fn parcel(&self) -> Parcel<'_> {
         Parcel {
             origin: Origin::Local(self.token),

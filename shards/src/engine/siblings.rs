@@ -110,8 +110,8 @@ impl Batch {
 pub enum Answered {
     /// It is the outcome.
     Token(Token),
-    /// The sibling cannot answer: these go to the leader.
-    Returned(ReadBatch),
+    /// The sibling cannot answer reads of this kind: these go to the leader.
+    Returned(ReadFrom, ReadBatch),
     /// Nobody waits for it any more.
     Nobody,
 }
@@ -217,7 +217,7 @@ impl SiblingReads {
             return Answered::Nobody;
         };
         item.is_open = false;
-        let token = item.token;
+        let Item { token, read_from, .. } = *item;
         batch.open -= 1;
         let mut returned = ReadBatch::default();
         if status == Status::NotLeader {
@@ -228,7 +228,7 @@ impl SiblingReads {
         }
         match returned.is_empty() {
             true => Answered::Token(token),
-            false => Answered::Returned(returned),
+            false => Answered::Returned(read_from, returned),
         }
     }
 

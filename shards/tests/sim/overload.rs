@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 
 use shards::command::{Command, Expiry, Operation, PART_BYTES_MIN, SetCondition};
-use shards::contract::{ReadMode, STUB_BYTES_MIN, WINDOW_BYTES_MIN};
+use shards::contract::{Durability, ReadMode, STUB_BYTES_MIN, WINDOW_BYTES_MIN};
 use shards::ids::{Address, CoreIndex, ShardId, Version};
 use shards::reply::{Class, Reply, Status, Token};
-use shards::request::RequestBatch;
+use shards::request::{ReadFrom, RequestBatch};
 
 use crate::options::{MILLI, Options, SECOND};
 use crate::scenarios::{Stage, at, quiet};
@@ -39,8 +39,8 @@ struct Writer {
     shard: ShardId,
     value: &'static [u8],
     is_in_parts: bool,
-    /// Whether it reads the value instead, which somebody has written for its shard.
-    reads: bool,
+    /// From whom it reads the value instead, which somebody has written for its shard.
+    reads: Option<ReadFrom>,
     attempt: Attempt,
 }
 
@@ -59,7 +59,7 @@ impl Writer {
     fn new(node: u16, shard: u16, value_bytes: usize) -> Self {
         let (shard, value) = (ShardId(shard), &VALUE[..value_bytes]);
         let (core, attempt) = (CoreIndex(0), Attempt::default());
-        Writer { node, core, shard, value, is_in_parts: false, reads: false, attempt }
+        Writer { node, core, shard, value, is_in_parts: false, reads: None, attempt }
     }
 
     fn next_operation(&mut self, now: u64) -> Option<Operation<'static>> {
@@ -78,7 +78,7 @@ impl Writer {
             return Some(Operation::Stage { stage, offset: offset as u32, total, value });
         }
         attempt.is_complete = true;
-        if self.reads {
+        if self.reads.is_some() {
             return Some(Operation::Get { peek: true });
         }
         let (flags, condition, expiry) = (0, SetCondition::Always, Expiry::Never);
@@ -180,11 +180,14 @@ impl Play {
             let Some(operation) = writer.next_operation(world.now) else { continue };
             self.sequence += 1;
             let token = Token { connection, sequence: self.sequence, part: 0 };
-            let key = if writer.reads { OUTSIDERS + u32::from(writer.shard.0) } else { connection };
+            let key = writer.reads.map_or(connection, |_| OUTSIDERS + u32::from(writer.shard.0));
             let command = Command { key: &key.to_le_bytes(), operation };
             let door = Address { core: writer.core, ..at(writer.node) };
             let batch = batches.entry(door).or_insert(RequestBatch::with_long_from(4 << 10));
-            batch.push(writer.shard, token, false, &command);
+            match writer.reads {
+                Some(from) => batch.push_read(writer.shard, token, false, from, &command),
+                None => batch.push(writer.shard, token, false, &command),
+            }
         }
         batches.into_iter().for_each(|(door, batch)| world.mail(door, None, Mail::Requests(batch)));
     }
@@ -340,7 +343,8 @@ fn readers(count: usize, options: Options) -> Play {
     play.write(SECOND / 4);
     play.stage.pass(SECOND).expect("no violation");
     play.stage.world.workload.for_outsiders.clear();
-    play.writers = vec![Writer { reads: true, ..Writer::new(2, 0, READ_BYTES) }; count];
+    let reader = Writer { reads: Some(ReadFrom::Leader), ..Writer::new(2, 0, READ_BYTES) };
+    play.writers = vec![reader; count];
     play
 }
 
@@ -352,6 +356,37 @@ fn links_that_the_answers_to_reads_overrun_carry_those_that_are_still_waited_for
     play.write(SETTLING);
     // One link of three is used, whose lanes each carry as much here.
     assert_is_borne(&play.overload()[&READ_BYTES], 90 / 3);
+}
+
+#[test]
+fn a_follower_whose_link_is_full_of_the_leaders_answers_comes_to_answer_by_itself() {
+    for count in [2_000, 4_000] {
+        let mut play = readers(count, Options { delay_min: 5 * MILLI, ..scaled() });
+        play.stage.world.network.bytes_per_second = Some(LINK_BYTES_PER_SECOND);
+        play.write(SETTLING);
+        play.writers.iter_mut().for_each(|reader| reader.reads = Some(ReadFrom::Replica));
+        play.write(3 * SECOND);
+        let tally = &play.write(SECOND / 4)[&READ_BYTES];
+        assert!(tally.refused == 0 && tally.slowest < 50 * MILLI, "{count}: {tally:?}");
+    }
+}
+
+#[test]
+fn reads_that_a_follower_leaves_to_the_leader_do_not_overrun_its_link() {
+    // With two cores the readers are connected to the sibling of the replica's.
+    for core in [0, 1] {
+        let (cores, durability) = (vec![core + 1; 3], Durability::Fsync);
+        let mut play = readers(4_000, Options { cores, durability, ..scaled() });
+        for reader in &mut play.writers {
+            (reader.core, reader.reads) = (CoreIndex(core), Some(ReadFrom::Replica));
+        }
+        let world = &mut play.stage.world;
+        world.network.bytes_per_second = Some(LINK_BYTES_PER_SECOND);
+        world.seat_mut(at(2)).expect("it lives").disk_stalled_until = 100 * SECOND;
+        play.writers.push(Writer::new(1, 0, 4));
+        play.write(SETTLING);
+        assert_is_borne(&play.overload()[&READ_BYTES], 80 / 3);
+    }
 }
 
 #[test]

@@ -377,6 +377,37 @@ fn a_read_that_any_replica_may_answer_needs_room_where_there_is_none_on_this_nod
 }
 
 #[test]
+fn such_reads_need_room_for_a_while_after_the_replica_has_left_one_of_their_kind() {
+    let (shard, command) =
+        (ShardId(1), Command { key: b"k", operation: Operation::Get { peek: true } });
+    let is_counted = |engine: &mut Core, read_from, now_ms: u64| {
+        engine.admission.watched.insert(engine.outlook(shard).leader, Nanos(u64::MAX));
+        let (mut batch, before) = (RequestBatch::default(), engine.admission.under_way());
+        let token = Token { connection: before as u32, ..Token::default() };
+        batch.push_read(shard, token, false, read_from, &command);
+        let now = Now { monotonic: Nanos(now_ms * 1_000_000), ..Now::default() };
+        engine.step(now, Input::Requests(&mut batch), &mut Outputs::default());
+        engine.admission.under_way() > before
+    };
+    let placement = Placement::new((1..=3).map(NodeId).collect(), SHARDS).expect("a layout");
+    // Its replicas have not been taken into their groups, and decline all.
+    let fresh =
+        || Core::new(CoreConfig { node: NodeId(1), placement: placement.clone(), ..config() });
+    let mut engine = fresh();
+    for read_from in [ReadFrom::Replica, ReadFrom::Stale] {
+        assert_eq!([0, 0].map(|ms| is_counted(&mut engine, read_from, ms)), [false, true]);
+    }
+    assert!(!is_counted(&mut engine, ReadFrom::Replica, 1_000));
+
+    let (mut engine, token) = (fresh(), Token::default());
+    let (origin, deadline) = (Origin::Local(token), Nanos(u64::MAX));
+    let parcel = Parcel { origin, ordered: false, is_read: true, command: b"", deadline };
+    engine.returned.push((shard, Parked::new(token, &parcel)));
+    engine.route_returned();
+    assert!(is_counted(&mut engine, ReadFrom::Replica, 0), "one was taken, and given back");
+}
+
+#[test]
 fn a_read_of_many_keys_fills_the_share_of_its_shard_and_not_that_of_others() {
     let placement = Placement::new((1..=3).map(NodeId).collect(), SHARDS).expect("a layout");
     let mut engine = Core::new(CoreConfig { node: NodeId(1), placement, ..config() });
