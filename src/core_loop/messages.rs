@@ -11,7 +11,9 @@
 //!
 //! A message is copied for each client, and a client that does not take its messages owes memory to
 //! everybody. Beyond [`PUSHED_BYTES_MAX`] messages wait until clients have taken some, and if that
-//! takes longer than [`PATIENCE`], those that owe most are disconnected.
+//! takes longer than [`PATIENCE`], those that owe most are disconnected. One long message to a
+//! crowd takes longer however well each reads. So while the crowd takes [`TAKEN_BYTES_MIN`], those
+//! are spared who are owed no more than two such.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
@@ -33,6 +35,11 @@ use crate::pubsub::exchange::{PROGRESS, PROGRESS_INTERVAL};
 const NAMES_BACKLOG_BYTES_MAX: usize = 1 << 20;
 /// Messages that clients of a core have not taken, in bytes.
 const PUSHED_BYTES_MAX: usize = 256 << 20;
+/// With so much taken in each [`PATIENCE`] by clients whose sockets were full, it is their network
+/// that is slow. Those who keep up do not count: they would keep the others from being cut off.
+pub(super) const TAKEN_BYTES_MIN: usize = PUSHED_BYTES_MAX / 16;
+/// What a message has beside its text: a channel, a pattern and their lengths.
+const FRAMING_BYTES_MAX: usize = 16 << 10;
 /// Messages that are gathered for clients before they are sent, in bytes: one that many listen to
 /// is copied for each.
 const GATHERED_BYTES_MAX: usize = 32 << 20;
@@ -49,6 +56,8 @@ const GATHERING_TIME_MAX: Nanos = Nanos(100_000_000);
 pub const SENDS_MAX: usize = if cfg!(test) { 8 } else { 1_024 };
 /// Steps between two looks at the clock.
 const STEPS_MAX: u32 = 32;
+/// Behind a step that has copied so many bytes, the clock is looked at.
+const LONG_STEP_BYTES: usize = 64 << 10;
 /// How long messages wait for clients that take none.
 pub(super) const PATIENCE: Duration = Duration::from_secs(1);
 
@@ -69,6 +78,31 @@ impl Gathered {
     fn deadline(&self) -> Nanos {
         let sending = LISTENER_TIME.0 * self.listeners.len() as u64;
         Nanos(self.since.0 + sending.clamp(GATHERING_TIME.0, GATHERING_TIME_MAX.0))
+    }
+}
+
+/// A time in which clients were owed too much again and again: where they take a little now and
+/// then, there is room for a moment.
+#[derive(Clone, Copy, Debug)]
+pub struct Shortage {
+    since: Nanos,
+    last: Nanos,
+    /// What clients whose sockets were full have taken meanwhile.
+    pub taken_bytes: usize,
+}
+
+impl Shortage {
+    fn at(now: Nanos) -> Self {
+        Shortage { since: now, last: now, taken_bytes: 0 }
+    }
+
+    fn lasted(&self) -> Duration {
+        Duration::from_nanos(self.last.0 - self.since.0)
+    }
+
+    fn is_draining(&self) -> bool {
+        let needed_bytes = TAKEN_BYTES_MIN as f64 * self.lasted().div_duration_f64(PATIENCE);
+        self.taken_bytes as f64 >= needed_bytes
     }
 }
 
@@ -123,11 +157,14 @@ impl State {
                     }
                     return;
                 }
-                match duty.go_on(self.here, &self.pubsub.listeners) {
-                    Step::Message => self.hand_out(&mut duty),
-                    Step::Tried => steps = steps.next_multiple_of(STEPS_MAX) - 1,
-                    Step::Answered => {}
+                let may_have_taken_long = match duty.go_on(self.here, &self.pubsub.listeners) {
+                    Step::Message => self.hand_out(&mut duty) >= LONG_STEP_BYTES,
+                    Step::Tried => true,
+                    Step::Answered => false,
                     Step::Done => break,
+                };
+                if may_have_taken_long {
+                    steps = STEPS_MAX - 1;
                 }
                 if self.gathered.bytes > GATHERED_BYTES_MAX {
                     self.end_gathering(follow_ups);
@@ -159,14 +196,14 @@ impl State {
         others.into_iter().for_each(|to| self.send_note(to, Lane::Turn, &bytes, follow_ups));
     }
 
-    /// Hands the next messages to the next client.
-    fn hand_out(&mut self, duty: &mut Duty) {
-        let Some((id, bundle)) = duty.current() else { return };
+    /// Hands the next messages to the next client. Returns their bytes.
+    fn hand_out(&mut self, duty: &mut Duty) -> usize {
+        let Some((id, bundle)) = duty.current() else { return 0 };
         let id = ConnectionId(id);
-        let Some(client) = self.clients.get_mut(id) else { return };
+        let Some(client) = self.clients.get_mut(id) else { return 0 };
         let length = client.push(bundle, &mut self.buffers);
         if length == 0 {
-            return;
+            return 0;
         }
         self.pushed_bytes += length;
         self.counters.messages_delivered += bundle.messages() as u64;
@@ -177,6 +214,7 @@ impl State {
         if !std::mem::replace(&mut client.is_gathering, true) {
             self.gathered.listeners.push_back(id);
         }
+        length
     }
 
     /// Puts the next of those who have gathered messages on the list of connections to be written.
@@ -213,17 +251,22 @@ impl State {
         if self.pushed_bytes <= PUSHED_BYTES_MAX {
             return true;
         }
-        let (now, patience) = (self.now.monotonic.0, PATIENCE.as_nanos() as u64);
-        // Where clients take a little now and then, there is room for a moment again and again.
-        let known = self.no_room.filter(|(_, last)| now - last < patience);
-        let since = known.map_or(now, |(since, _)| since);
-        self.no_room = Some((since, now));
-        if now - since < patience {
+        let now = self.now.monotonic;
+        self.shortage.take_if(|known| Duration::from_nanos(now.0 - known.last.0) >= PATIENCE);
+        let shortage = self.shortage.get_or_insert(Shortage::at(now));
+        shortage.last = now;
+        if shortage.lasted() < PATIENCE {
             return false;
+        }
+        // A crowd that takes nothing gets no further second, or it would have one for each cut.
+        let mut spared_bytes = 0;
+        if shortage.is_draining() {
+            *shortage = Shortage::at(now);
+            spared_bytes = 2 * (self.facts.value_bytes_max + FRAMING_BYTES_MAX);
         }
         let owing =
             self.clients.iter_mut().map(|(id, client)| (Reverse(client.pushed_bytes()), id));
-        let mut owing: Vec<_> = owing.filter(|(Reverse(bytes), _)| *bytes > 0).collect();
+        let mut owing: Vec<_> = owing.filter(|(Reverse(bytes), _)| *bytes > spared_bytes).collect();
         owing.sort_unstable_by_key(|&(bytes, _)| bytes);
         for (_, id) in owing {
             if self.pushed_bytes <= PUSHED_BYTES_MAX / 2 {

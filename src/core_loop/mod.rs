@@ -301,7 +301,7 @@ fn assemble(start: CoreStart) -> io::Result<Assembled> {
         waiting: Waiting { clients: start.board.waiting_clients.clone(), ..Waiting::default() },
         heard: Vec::new(),
         pushed_bytes: 0,
-        no_room: None,
+        shortage: None,
         gathered: messages::Gathered::default(),
         counters: CoreCounters::default(),
         seats: start.seats,

@@ -20,7 +20,7 @@ use sockets::{SOCKETS_MIN, SocketRing};
 use super::client::{Client, Flushed, Next};
 use super::corks::Corks;
 use super::log::LogPort;
-use super::messages::Gathered;
+use super::messages::{Gathered, Shortage};
 use super::seats::Seats;
 use super::shares::Shares;
 use super::shedding::{Laggards, Patience};
@@ -122,9 +122,8 @@ pub struct State {
     pub heard: Vec<(Address, Bytes)>,
     /// Bytes of messages for clients that have not taken them yet.
     pub pushed_bytes: usize,
-    /// Since when those are too many, and when they last were, in nanoseconds of the monotonic
-    /// clock.
-    pub no_room: Option<(u64, u64)>,
+    /// The last time in which those were too many.
+    pub shortage: Option<Shortage>,
     /// Messages that wait for more before they are sent.
     pub gathered: Gathered,
     /// What the loop counts.
@@ -391,7 +390,11 @@ impl State {
         }
         client.finish_output(&mut None);
         let flushed = client.flush_rest(&mut self.buffers, &mut self.counters.client_bytes_out);
-        self.pushed_bytes -= client.release_pushed_bytes();
+        let taken_bytes = client.release_pushed_bytes();
+        self.pushed_bytes -= taken_bytes;
+        if let Some(shortage) = &mut self.shortage {
+            shortage.taken_bytes += taken_bytes;
+        }
         client.go_on(&mut self.batch);
         flushed
     }

@@ -1,6 +1,6 @@
 //! What a core with more messages than it can hand out tells others, and who waits for it.
 
-use std::io::Write;
+use std::io::{Read, Write};
 use std::rc::Rc;
 
 use proto::notes::{Call, Round, Task};
@@ -8,8 +8,8 @@ use shards::ids::{Address, CoreIndex, NodeId};
 
 use super::{Plan, open_by_hand, set, wait_until};
 use crate::core_loop::Shared;
-use crate::core_loop::client::{Next, serve_client};
-use crate::core_loop::messages::PATIENCE;
+use crate::core_loop::client::{Flushed, Next, serve_client};
+use crate::core_loop::messages::{PATIENCE, TAKEN_BYTES_MIN};
 use crate::core_loop::state::State;
 use crate::core_loop::table::ConnectionId;
 use crate::core_loop::turn::FollowUps;
@@ -60,14 +60,7 @@ fn a_core_says_that_it_goes_on_and_answers_unless_the_link_has_broken_meanwhile(
 fn a_core_that_stays_without_room_for_messages_cuts_off_who_takes_none_and_counts_each_once() {
     on_an_executor(|| async {
         let shared = Plan { nodes: 2, ..Plan::single() }.assemble().shared;
-        let clients = [1, 1_000].map(|bytes| (bytes, open_by_hand(&shared)));
-        for (number, (_, (id, far))) in (1..).zip(&clients) {
-            { far }.write_all(b"SUBSCRIBE c\r\n").expect("sent");
-            wait_until("it listens", || {
-                shared.read_client(*id);
-                shared.state.borrow().session_counters.commands == number
-            });
-        }
+        let clients: Vec<_> = [1, 1_000].into_iter().zip(listeners(&shared, 2)).collect();
         let state = &mut *shared.state.borrow_mut();
         let mut owed = Vec::new();
         for (bytes, (id, _)) in &clients {
@@ -84,6 +77,69 @@ fn a_core_that_stays_without_room_for_messages_cuts_off_who_takes_none_and_count
         assert_eq!(state.pushed_bytes, usize::MAX - owed.iter().sum::<usize>());
         clients.iter().for_each(|(_, (id, _))| state.remove_client(*id));
         assert_eq!(state.counters.connections_cut, 2);
+    });
+}
+
+/// So many clients that listen to `c`.
+fn listeners(shared: &Rc<Shared>, count: u64) -> Vec<(ConnectionId, std::net::TcpStream)> {
+    let listener = |number| {
+        let (id, mut far) = open_by_hand(shared);
+        far.write_all(b"SUBSCRIBE c\r\n").expect("sent");
+        wait_until("it listens", || {
+            shared.read_client(id);
+            shared.state.borrow().session_counters.commands == number
+        });
+        (id, far)
+    };
+    (1..=count).map(listener).collect()
+}
+
+#[test]
+fn while_a_crowd_takes_its_messages_only_those_are_cut_off_who_are_owed_many() {
+    on_an_executor(|| async {
+        let shared = Plan { nodes: 2, ..Plan::single() }.assemble().shared;
+        let clients = listeners(&shared, 3);
+        let [(owed_two, _), (owed_three, _), (reader, far)] = &clients[..] else { unreachable!() };
+        let state = &mut *shared.state.borrow_mut();
+        let text = vec![b'x'; state.facts.value_bytes_max];
+        let push = |state: &mut State, id, count| {
+            let client = state.clients.get_mut(id).expect("open");
+            let mut bundle = Bundle::new(message(false, b"c", &text));
+            (0..count).map(|_| client.push(&mut bundle, &mut state.buffers)).sum::<usize>()
+        };
+        push(state, *owed_two, 2);
+        push(state, *owed_three, 3);
+        let round = Round { number: 7, calls: vec![message(false, b"channel", b"")] };
+        state.pubsub.duties.push_back(Duty::new(OTHER, round));
+        state.pushed_bytes = usize::MAX;
+        let turns = PATIENCE.as_nanos() as u64 / PROGRESS_INTERVAL.0;
+        notes_sent(state, 1);
+        far.set_nonblocking(true).expect("a socket");
+        for _ in 0..3 {
+            push(state, *reader, TAKEN_BYTES_MIN.div_ceil(text.len()));
+            wait_until("it has taken them", || {
+                let _ = { far }.read_to_end(&mut Vec::new());
+                state.flush_client_rest(*reader, true) == Flushed::Done
+            });
+            notes_sent(state, turns);
+            assert_eq!(state.counters.connections_cut, 1);
+        }
+        notes_sent(state, turns);
+        assert_eq!(state.counters.connections_cut, 2, "nobody takes any");
+    });
+}
+
+#[test]
+fn a_turn_that_is_over_hands_out_no_further_long_message() {
+    on_an_executor(|| async {
+        let shared = Plan::single().assemble().shared;
+        let _clients = listeners(&shared, 8);
+        let state = &mut *shared.state.borrow_mut();
+        // No machine copies seven of them in the millisecond of a turn.
+        let round = Round { number: 7, calls: vec![message(false, b"c", &vec![b'x'; 30 << 20])] };
+        state.pubsub.duties.push_back(Duty::new(OTHER, round));
+        state.do_duties(&mut FollowUps::default());
+        assert!(state.counters.messages_delivered < 8);
     });
 }
 
