@@ -144,7 +144,7 @@ impl SegmentFiles {
 
     /// Makes the segment `number` ready to be written, with `bytes` bytes, unless it is, and
     /// returns its path. An existing file of another length is replaced. `blocks` counts only where
-    /// there is no spare.
+    /// there is no spare, and not for a longer segment: that is made for one write, which waits.
     ///
     /// # Errors
     /// If the file cannot be made; see [`is_full`].
@@ -164,6 +164,7 @@ impl SegmentFiles {
             None => {}
         }
         if bytes != self.segment_bytes || !self.rename_spare(&path)? {
+            let blocks = if bytes > self.segment_bytes { Blocks::Reserved } else { blocks };
             self.make_in_place_of_spares(&path, bytes, blocks)?;
         }
         sync_directory(&self.directory)?;
@@ -174,7 +175,7 @@ impl SegmentFiles {
     /// Takes the segments below `before` back: they become spares, or are removed.
     ///
     /// # Errors
-    /// If one cannot be renamed or removed. It is tried again with the next release.
+    /// If one cannot be removed. It is tried again with the next release.
     pub fn release(&mut self, before: u64) -> io::Result<u64> {
         let mut released = 0;
         while let Some(first) = self.segments.first_entry()
@@ -183,11 +184,13 @@ impl SegmentFiles {
             let SegmentName { number, bytes, path } = first.get().clone();
             let spares_max = SPARES_MIN.max(self.segments.range(before..).count());
             let spare = self.directory.join(format!("spare-{:010}", self.next_spare));
-            if bytes != self.segment_bytes || self.spares.len() >= spares_max {
-                remove_unless_gone(&path)?;
-            } else if rename_unless_gone(&path, &spare)? {
+            let is_wanted = bytes == self.segment_bytes && self.spares.len() < spares_max;
+            // A new name may need room, and on a full disk no further release would come.
+            if is_wanted && fs::rename(&path, &spare).is_ok() {
                 self.next_spare += 1;
                 self.spares.push(spare);
+            } else {
+                remove_unless_gone(&path)?;
             }
             self.segments.remove(&number);
             released += 1;
@@ -360,6 +363,16 @@ mod tests {
         let listed = list(directory.path()).expect("a list");
         let numbers: Vec<u64> = listed.iter().map(|segment| segment.number).collect();
         assert_eq!(numbers, [6, 7]);
+    }
+
+    #[test]
+    fn a_released_segment_that_cannot_become_a_spare_is_removed() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut files = open(directory.path());
+        files.provide(1, BYTES, Blocks::Reserved).expect("room");
+        fs::create_dir(directory.path().join("spare-0000000000")).expect("an obstacle");
+        assert_eq!((files.release(2).expect("a release"), files.spares()), (1, 0));
+        assert_eq!(list(directory.path()).expect("a list"), []);
     }
 
     #[test]

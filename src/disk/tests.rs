@@ -123,6 +123,9 @@ fn the_next_segment_is_filled_with_zeroes_only_where_writes_are_short() {
     let file = fs::File::create(&reserved).expect("a file");
     let is_reserved = rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, BYTES).is_ok();
     let looks_filled = !is_reserved || has_data(&reserved);
+    let mut files = SegmentFiles::open(directory.path(), BYTES).expect("a directory");
+    let for_one_write = files.provide(1, 2 * BYTES, Blocks::Filled).expect("room");
+    assert_eq!(has_data(&for_one_write), looks_filled);
     for (write_bytes, is_filled) in [(BYTES / 2, true), (BYTES, looks_filled)] {
         let directory = tempfile::tempdir().expect("a directory");
         with_writer(directory.path(), async move |mut writer| {
