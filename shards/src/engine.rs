@@ -340,9 +340,7 @@ impl Core {
     ) {
         let &Request { shard, token, is_read, ordered, read_from, .. } = request;
         let parcel = Parcel { origin: Origin::Local(token), ordered, is_read, command, deadline };
-        let is_taken = is_read
-            && read_from != ReadFrom::Leader
-            && (!ordered || read_from == ReadFrom::Stale)
+        let is_taken = request.is_for_replica()
             && self.take_replica_read(shard, token, read_from, &parcel, outputs);
         if !is_taken {
             self.take_for_leader(shard, token, &parcel, outputs);

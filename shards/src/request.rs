@@ -48,6 +48,14 @@ pub struct Request {
 }
 
 impl Request {
+    /// Whether it is a read that a replica on its node is asked for before the leader.
+    #[inline]
+    pub fn is_for_replica(&self) -> bool {
+        self.is_read
+            && self.read_from != ReadFrom::Leader
+            && (!self.ordered || self.read_from == ReadFrom::Stale)
+    }
+
     /// Whether it is a write whose command has a buffer of its own.
     #[inline]
     pub(crate) fn is_long(&self) -> bool {

@@ -272,3 +272,66 @@ fn overrun(
         assert!(delayed.is_some_and(|delayed| delayed > 0.0), "{delayed:?} on node {node}");
     }
 }
+
+/// Reads `key` in deep pipelines, behind a `first` command that says from whom.
+fn read(node: SocketAddr, first: &[u8], key: &[u8], outcomes: &Outcomes, stop: &AtomicBool) {
+    const DEPTH: usize = 500;
+    let connection = wire::connect(node, ANSWER_DEADLINE).expect("the node takes connections");
+    let mut connection = Resp::over(connection);
+    assert!(connection.call(&[first]).expect("an answer").is_ok());
+    let pipeline = Resp::encode(&[b"GET", key]).repeat(DEPTH);
+    while !stop.load(Ordering::Relaxed) {
+        connection.send(&pipeline).expect("the connection holds");
+        for _ in 0..DEPTH {
+            let count = match connection.receive().expect("an answer") {
+                Value::Bulk(_) => &outcomes.acknowledged,
+                _ => &outcomes.refused,
+            };
+            count.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+}
+
+#[test]
+fn a_replica_answers_reads_again_after_those_of_others_have_filled_the_link_from_its_leader() {
+    const LINK_BYTES_PER_SECOND: usize = 2 << 20;
+    const VALUE: &[u8] = &[7; 4_000];
+    let _turn = crate::turn();
+    let cluster = start();
+    await_rest(&cluster);
+    let leader = wire::connect(cluster.socket(1, CORE_PORT), ANSWER_DEADLINE);
+    let mut leader = Resp::over(leader.expect("the node takes connections"));
+    let mut keys = (0..).map(|attempt| format!("read:{attempt}").into_bytes());
+    let is_led = |key: &Vec<u8>| leader.call(&[b"SET", key, VALUE]).expect("an answer").is_ok();
+    let key = &keys.find(is_led).expect("it leads some");
+    let node = cluster.socket(3, ANY_CORE_PORT);
+    let (outcomes, stop) = (&Outcomes::default(), &AtomicBool::new(false));
+    let (others, burst_is_over) = (&Outcomes::default(), &AtomicBool::new(false));
+    cluster.proxy.set(1, 3, Rule::Throttle(LINK_BYTES_PER_SECOND as u64));
+    let has_recovered = std::thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(move || read(node, b"READONLY", key, outcomes, stop));
+            scope.spawn(move || read(node, b"READWRITE", key, others, burst_is_over));
+        }
+        // Long entries take the same connection as many answers do.
+        scope.spawn(move || {
+            let other = [b"{", &key[..], b"}"].concat();
+            while !stop.load(Ordering::Relaxed) {
+                leader.call(&[b"SET", &other, &[7; 70_000]]).expect("an answer");
+                pause(Duration::from_millis(200));
+            }
+        });
+        pause(Duration::from_secs(2));
+        burst_is_over.store(true, Ordering::Relaxed);
+        outcomes.take();
+        let has_recovered = (0..ANSWER_DEADLINE.as_secs()).any(|second| {
+            pause(Duration::from_secs(1));
+            let [answered, refused, _] = outcomes.take();
+            println!("second {second}: {answered} answered, {refused} refused");
+            refused == 0 && answered * VALUE.len() > 4 * LINK_BYTES_PER_SECOND
+        });
+        stop.store(true, Ordering::Relaxed);
+        has_recovered
+    });
+    assert!(has_recovered, "no more is answered than the link carries");
+}

@@ -124,6 +124,8 @@ struct Admitted {
     load: Load,
     departure: Departure,
     since: Nanos,
+    /// Whether it is a read with this node's replica. Its answer says nothing of the leader's way.
+    is_with_replica: bool,
 }
 
 /// What a core has asked of one shard.
@@ -253,7 +255,10 @@ impl Admission {
     }
 
     /// Has further reads of this kind counted as the leader's: this node's replica has left it one.
-    pub fn note_left(&mut self, shard: ShardId, read_from: ReadFrom, now: Nanos) {
+    pub fn note_left(&mut self, shard: ShardId, token: Token, read_from: ReadFrom, now: Nanos) {
+        if let Some(admitted) = self.under_way.get_mut(&token) {
+            admitted.is_with_replica = false;
+        }
         let until = Nanos(now.0 + self.trip_max().0);
         let share = &mut self.shares[usize::from(shard.0)];
         match read_from {
@@ -306,6 +311,7 @@ impl Admission {
         let Admitted { shard, leader, load, since, .. } = admitted;
         let (shard, to) = (usize::from(shard.0), (leader, load.kind));
         let took = Nanos(now.0.saturating_sub(since.0));
+        let status = status.filter(|_| !admitted.is_with_replica);
         // Reads end so at once, too, where a link breaks. None has left with less time than this.
         let is_in_vain = status == Some(Status::DeadlinePassed)
             || status == Some(Status::ReadTimeout) && took >= self.queueing();
@@ -398,7 +404,8 @@ impl Admission {
         used.command_bytes += load.command_bytes;
         used.requests += 1;
         let departure = window.take(load.weight_bytes, used.weight_bytes);
-        let admitted = Admitted { shard, leader, load, departure, since: now };
+        let is_with_replica = request.is_for_replica();
+        let admitted = Admitted { shard, leader, load, departure, since: now, is_with_replica };
         // Tokens are their sender's business. Of two that are the same, the later one counts.
         if let Some(former) = self.under_way.insert(request.token, admitted) {
             self.settle(former, None, now);

@@ -10,6 +10,7 @@
 //! question; a late one is as good. Questions and answers may be lost, hence the repetition after
 //! a few ticks. Who has waited for longer with an answer goes to the leader. Who has none stays: he
 //! would take the way of the question, and fill it with values so that no answer is in time again.
+//! Entries come that way too, so nobody follows reads that the leader is late with (ADR 97).
 //!
 //! A follower has no say in time: whether a key has expired is decided by the applied stamp alone.
 //! The answer tells what time it is for the leader. A read that finds a key due by then, but not by
@@ -35,6 +36,52 @@ use crate::ids::{Index, Millis, Nanos, Term};
 const RETRY_TICKS: u32 = 3;
 /// Ticks behind their answer after which reads are left to the leader.
 const PATIENCE_TICKS: u32 = 6;
+
+/// Ticks for which a way is spared after the leader has been late for long.
+const SPARING_TICKS: u32 = 40;
+/// So many reads are left to the leader at a time then. They tell when the way is free again.
+const PROBING_READS_MAX: usize = 16;
+
+/// The way from the leader, which carries both the values of reads that were left to it and the
+/// entries that other reads wait for.
+#[derive(Debug, Default)]
+pub struct Way {
+    /// For how long the leader has been late with such reads.
+    clogged_ticks: u32,
+    /// For how long only few will be left to it. Answers that nobody waits for any more may be on
+    /// their way for many seconds.
+    sparing_ticks: u32,
+}
+
+impl Way {
+    /// Counts a tick, at which the leader `is_late` with reads that were left to it, or is not.
+    #[inline]
+    pub fn tick(&mut self, is_late: bool) {
+        self.clogged_ticks = if is_late { self.clogged_ticks.saturating_add(1) } else { 0 };
+        self.sparing_ticks = match self.clogged_ticks > PATIENCE_TICKS {
+            true => SPARING_TICKS,
+            false => self.sparing_ticks.saturating_sub(1),
+        };
+    }
+
+    /// Whether any number of reads may be left to the leader.
+    pub fn is_free(&self) -> bool {
+        self.reads_max() == usize::MAX
+    }
+
+    /// Reads do not age meanwhile: their entries may be right behind those values.
+    fn is_clogged(&self) -> bool {
+        self.clogged_ticks > 0
+    }
+
+    fn reads_max(&self) -> usize {
+        match (self.clogged_ticks, self.sparing_ticks) {
+            (0, 0) => usize::MAX,
+            (0, _) => PROBING_READS_MAX,
+            _ => 0,
+        }
+    }
+}
 
 /// How far a replica must have come to answer reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -146,6 +193,8 @@ pub struct FollowerReads {
     /// would each look at all that wait.
     recalled: Option<u32>,
     spares: SpareBatches,
+    /// How those have fared that were left to the leader.
+    pub way: Way,
 }
 
 impl FollowerReads {
@@ -159,6 +208,7 @@ impl FollowerReads {
             latest_attempt: first_attempt,
             recalled: None,
             spares: SpareBatches::default(),
+            way: Way::default(),
         }
     }
 
@@ -228,9 +278,9 @@ impl FollowerReads {
     pub fn tick(&mut self) -> Option<u64> {
         let mut is_late = false;
         for pending in &mut self.pending {
-            pending.age_ticks += 1;
-            is_late |= matches!(pending.stage, Stage::Asked(_))
-                && pending.age_ticks.is_multiple_of(RETRY_TICKS);
+            let is_asked = matches!(pending.stage, Stage::Asked(_));
+            pending.age_ticks += u32::from(is_asked || !self.way.is_clogged());
+            is_late |= is_asked && pending.age_ticks.is_multiple_of(RETRY_TICKS);
         }
         is_late.then(|| {
             self.latest_attempt += 1;
@@ -318,7 +368,18 @@ impl FollowerReads {
         let is_aged = |pending: &Pending| {
             pending.age_ticks >= PATIENCE_TICKS && !matches!(pending.stage, Stage::Asked(_))
         };
-        self.take(|pending| is_aged(pending) && pending.reached(applied).is_none())
+        let is_left = |pending: &Pending| is_aged(pending) && pending.reached(applied).is_none();
+        if self.way.is_free() {
+            return self.take(is_left);
+        }
+        // The newest have most time left.
+        let mut few = ReadBatch::default();
+        if let Some(Pending { batch, .. }) = self.pending.iter_mut().rfind(|it| is_left(it)) {
+            batch.iter().take(self.way.reads_max()).for_each(|parcel| few.push(&parcel));
+            batch.forget_first(few.len());
+        }
+        self.forget_empty();
+        vec![few]
     }
 
     /// Takes everything out.

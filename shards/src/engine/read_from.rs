@@ -50,7 +50,7 @@ impl Core {
         match taken {
             Some(Ok(())) => {}
             Some(Err(status)) => outputs.replies.push(Reply::bare(token, status), None),
-            None => self.admission.note_left(shard, read_from, self.clock),
+            None => self.admission.note_left(shard, token, read_from, self.clock),
         }
         taken.is_some()
     }
@@ -107,20 +107,29 @@ impl Core {
         } else {
             return;
         };
-        self.leave_to_leader(shard, &recalled, outputs);
+        // That says nothing of the replica.
+        self.leave_to_leader(shard, &recalled, ReadFrom::Leader, outputs);
     }
 
     /// Lets leaders answer the reads that siblings have not answered in half of their time.
     pub(super) fn recall_unanswered(&mut self, now: Now, outputs: &mut Outputs) {
         let deadline = Nanos(now.monotonic.0 + self.config.request_deadline.0 / 2);
         for (shard, reads) in self.siblings.take_unanswered(deadline) {
-            self.leave_to_leader(shard, &reads, outputs);
+            self.leave_to_leader(shard, &reads, ReadFrom::Replica, outputs);
         }
     }
 
-    fn leave_to_leader(&mut self, shard: ShardId, batch: &ReadBatch, outputs: &mut Outputs) {
+    /// Lets the leader answer reads, as it may have to answer further ones of the kind `left`.
+    fn leave_to_leader(
+        &mut self,
+        shard: ShardId,
+        batch: &ReadBatch,
+        left: ReadFrom,
+        outputs: &mut Outputs,
+    ) {
         for parcel in batch.iter() {
             if let Origin::Local(token) = parcel.origin {
+                self.admission.note_left(shard, token, left, self.clock);
                 self.take_for_leader(shard, token, &parcel, outputs);
             }
         }
@@ -129,8 +138,10 @@ impl Core {
     /// Routes what this core's replicas have given back, in front of all that waits.
     #[inline]
     pub(super) fn route_returned(&mut self) {
-        for (shard, _) in self.returned.iter().filter(|(_, parked)| parked.is_read()) {
-            self.admission.note_left(*shard, ReadFrom::Replica, self.clock);
+        for (shard, parked) in &self.returned {
+            if let Some(token) = parked.reader() {
+                self.admission.note_left(*shard, token, ReadFrom::Replica, self.clock);
+            }
         }
         self.router.put_back(&mut self.returned);
     }
@@ -205,8 +216,7 @@ impl Core {
         match self.siblings.answer((header.shard, header.batch), from, item.ordinal, item.status) {
             Answered::Token(token) => Some(token),
             Answered::Returned(read_from, batch) => {
-                self.admission.note_left(header.shard, read_from, self.clock);
-                self.leave_to_leader(header.shard, &batch, outputs);
+                self.leave_to_leader(header.shard, &batch, read_from, outputs);
                 None
             }
             Answered::Nobody => None,

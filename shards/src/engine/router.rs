@@ -54,9 +54,9 @@ impl Parked {
         }
     }
 
-    /// Whether it changes nothing.
-    pub fn is_read(&self) -> bool {
-        self.is_read
+    /// Whose it is, if it is a read.
+    pub fn reader(&self) -> Option<Token> {
+        self.is_read.then_some(self.token)
     }
 
     fn parcel(&self) -> Parcel<'_> {
@@ -171,6 +171,8 @@ struct Denied {
 /// What the core knows and holds of one shard.
 #[derive(Debug, Default)]
 struct Route {
+    /// The latest deadline of a read that this core's replica has given back.
+    left_deadline: Nanos,
     view: LeaderView,
     /// A leader of this term that has answered that it does not lead.
     denied: Option<Denied>,
@@ -304,6 +306,16 @@ impl Router {
         late.map(|batch| batch.to.node)
     }
 
+    /// The nodes that owe such answers to reads that a replica has given back, or to older ones.
+    pub fn owing_left_reads(&self, deadline: Nanos) -> BTreeSet<NodeId> {
+        let is_owed = |batch: &&Batch| {
+            let deadline = self.routes[usize::from(batch.shard.0)].left_deadline.min(deadline);
+            let is_owed = |sent: &Sent| sent.is_read && !sent.answered && sent.deadline <= deadline;
+            batch.deadline <= deadline && batch.items.iter().any(is_owed)
+        };
+        self.batches.values().filter(is_owed).map(|batch| batch.to.node).collect()
+    }
+
     /// Who leads `shard`, as far as known.
     pub fn view(&self, shard: ShardId) -> LeaderView {
         self.routes[usize::from(shard.0)].view
@@ -427,7 +439,11 @@ impl Router {
             self.room.take_anyway(shard, parked.command.len());
             parked.number = self.next_number_in_front;
             self.next_number_in_front -= 1;
-            self.routes[usize::from(shard.0)].parked.push_front(parked);
+            let route = &mut self.routes[usize::from(shard.0)];
+            if parked.is_read {
+                route.left_deadline = route.left_deadline.max(parked.deadline);
+            }
+            route.parked.push_front(parked);
             self.waiting.insert(shard);
             self.stirred.push(shard);
         }

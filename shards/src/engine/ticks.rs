@@ -57,10 +57,14 @@ impl Core {
         let mut spare = std::mem::take(&mut self.spare_log_bytes);
         let (arrears_limit, mut arrears_bytes, mut stuck_bytes) = (self.arrears_limit, 0, 0);
         let late = self.admission.late_before(now.monotonic);
+        let clogged = self.router.owing_left_reads(late);
         for &shard in &visited {
             warming.advance(self);
-            if self.replica_mut(shard).is_some_and(|replica| replica.owes(late)) {
-                self.admission.note_late(self.own.node, now.monotonic);
+            if let Some(replica) = self.replica_mut(shard) {
+                replica.note_clogged(&clogged);
+                if replica.owes(late) {
+                    self.admission.note_late(self.own.node, now.monotonic);
+                }
             }
             self.tick_one(now, shard, &avoid, outputs);
             self.tick_formation(shard);

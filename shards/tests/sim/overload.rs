@@ -41,6 +41,8 @@ struct Writer {
     is_in_parts: bool,
     /// From whom it reads the value instead, which somebody has written for its shard.
     reads: Option<ReadFrom>,
+    /// How long it waits behind a success.
+    pause: u64,
     attempt: Attempt,
 }
 
@@ -59,7 +61,7 @@ impl Writer {
     fn new(node: u16, shard: u16, value_bytes: usize) -> Self {
         let (shard, value) = (ShardId(shard), &VALUE[..value_bytes]);
         let (core, attempt) = (CoreIndex(0), Attempt::default());
-        Writer { node, core, shard, value, is_in_parts: false, reads: None, attempt }
+        Writer { node, core, shard, value, is_in_parts: false, reads: None, pause: 0, attempt }
     }
 
     fn next_operation(&mut self, now: u64) -> Option<Operation<'static>> {
@@ -100,7 +102,7 @@ impl Writer {
         if attempt.under_way > 0 || !attempt.is_complete && attempt.failure.is_none() {
             return None;
         }
-        let begins = now + if attempt.failure.is_some() { PAUSE } else { 0 };
+        let begins = now + if attempt.failure.is_some() { PAUSE } else { self.pause };
         let ended = std::mem::replace(attempt, Attempt { begins, ..Attempt::default() });
         Some((ended.failure.unwrap_or(Status::Ok), now - ended.begins))
     }
@@ -338,12 +340,16 @@ fn light_writes_that_are_passed_on_cost_no_shard_its_leader() {
 
 /// So many clients of node 2 read one value from node 1, which leads the only shard.
 fn readers(count: usize, options: Options) -> Play {
+    readers_of(READ_BYTES, count, options)
+}
+
+fn readers_of(value_bytes: usize, count: usize, options: Options) -> Play {
     let mut play = Play::new(Options { shards: 1, reads: ReadMode::Lease, ..options });
-    play.writers.push(Writer::new(1, 0, READ_BYTES));
+    play.writers.push(Writer::new(1, 0, value_bytes));
     play.write(SECOND / 4);
     play.stage.pass(SECOND).expect("no violation");
     play.stage.world.workload.for_outsiders.clear();
-    let reader = Writer { reads: Some(ReadFrom::Leader), ..Writer::new(2, 0, READ_BYTES) };
+    let reader = Writer { reads: Some(ReadFrom::Leader), ..Writer::new(2, 0, value_bytes) };
     play.writers = vec![reader; count];
     play
 }
@@ -368,6 +374,28 @@ fn a_follower_whose_link_is_full_of_the_leaders_answers_comes_to_answer_by_itsel
         play.write(3 * SECOND);
         let tally = &play.write(SECOND / 4)[&READ_BYTES];
         assert!(tally.refused == 0 && tally.slowest < 50 * MILLI, "{count}: {tally:?}");
+    }
+}
+
+#[test]
+fn so_does_one_whose_entries_wait_behind_those_answers() {
+    // With short pauses it lacks so many entries that it would leave reads at once.
+    for (value_bytes, count, pause_ms) in [(6_400, 100, 200), (512, 8_000, 200), (512, 2_000, 2)] {
+        let options = Options { long_bytes_min: 4 << 10, delay_min: MILLI, ..scaled() };
+        let mut play = readers_of(value_bytes, count, options);
+        play.stage.world.network.slow_nodes.insert(at(2).node, LINK_BYTES_PER_SECOND);
+        for (bytes, pause_ms) in [(6_000, 200), (4, pause_ms)] {
+            play.writers.push(Writer { pause: pause_ms * MILLI, ..Writer::new(1, 0, bytes) });
+        }
+        play.write(SETTLING);
+        play.writers[..count].iter_mut().for_each(|reader| reader.reads = Some(ReadFrom::Replica));
+        let has_recovered = (0..100).any(|_| {
+            let tally = &play.write(SECOND / 4)[&value_bytes];
+            tally.refused == 0
+                && tally.stored_bytes > LINK_BYTES_PER_SECOND
+                && tally.slowest < 50 * MILLI
+        });
+        assert!(has_recovered, "{count} readers of {value_bytes} bytes");
     }
 }
 

@@ -397,6 +397,7 @@ fn such_reads_need_room_for_a_while_after_the_replica_has_left_one_of_their_kind
     for read_from in [ReadFrom::Replica, ReadFrom::Stale] {
         assert_eq!([0, 0].map(|ms| is_counted(&mut engine, read_from, ms)), [false, true]);
     }
+    assert!(engine.admission.under_way.values().all(|admitted| !admitted.is_with_replica));
     assert!(!is_counted(&mut engine, ReadFrom::Replica, 1_000));
 
     let (mut engine, token) = (fresh(), Token::default());
@@ -405,6 +406,24 @@ fn such_reads_need_room_for_a_while_after_the_replica_has_left_one_of_their_kind
     engine.returned.push((shard, Parked::new(token, &parcel)));
     engine.route_returned();
     assert!(is_counted(&mut engine, ReadFrom::Replica, 0), "one was taken, and given back");
+}
+
+#[test]
+fn a_window_learns_nothing_from_a_read_that_the_replica_has_answered() {
+    for (read_from, learns) in [(ReadFrom::Leader, true), (ReadFrom::Replica, false)] {
+        let mut admission = Admission::new(&config());
+        let command = Command { key: b"k", operation: Operation::Get { peek: true } };
+        let mut batch = RequestBatch::default();
+        batch.push_read(ShardId(0), Token::default(), false, read_from, &command);
+        let request = batch.requests()[0];
+        let mut as_routed = request;
+        as_routed.read_from = ReadFrom::Leader;
+        let load = admission.scale.weigh(&as_routed, batch.command_bytes(&request), true);
+        let outlook = Outlook { leader: Some(NodeId(2)), needs_credit: true, now: Nanos(0) };
+        assert!(admission.try_to_leave(&request, load, outlook));
+        admission.note_replies(&[Reply::bare(request.token, Status::Ok)], Nanos(1_000));
+        assert_eq!(admission.way((outlook.leader, Kind::Read)).slowest.0 > 0, learns);
+    }
 }
 
 #[test]

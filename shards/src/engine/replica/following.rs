@@ -5,6 +5,8 @@
 //! never before an entry of its own term is committed. What it cannot answer it refuses, so that
 //! nobody waits in vain.
 
+use std::collections::BTreeSet;
+
 use raft::StateRole;
 
 use super::{GATHERED_BYTES_MAX, Replica};
@@ -133,6 +135,13 @@ impl Replica {
         }
     }
 
+    /// Notes which nodes are late with reads that replicas of this core have left to them.
+    #[inline]
+    pub fn note_clogged(&mut self, nodes: &BTreeSet<NodeId>) {
+        let is_clogged = !nodes.is_empty() && self.follows().is_some_and(|it| nodes.contains(&it));
+        self.follower_reads.way.tick(is_clogged);
+    }
+
     /// Counts a tick: repeats questions, and leaves to the leader what has waited for long.
     pub(super) fn tick_follower_reads(&mut self, now: Now, courier: &mut Courier<'_>) {
         if self.follower_reads.is_empty() {
@@ -164,8 +173,9 @@ impl Replica {
         if answer.asker != self.me {
             return;
         }
+        let is_near = |point: ReadPoint| point.index.0 <= self.log.last().0 + LAG_ENTRIES_MAX;
         match answer.point {
-            Some(point) if point.index.0 <= self.log.last().0 + LAG_ENTRIES_MAX => {
+            Some(point) if is_near(point) || !self.follower_reads.way.is_free() => {
                 self.follower_reads.confirm(answer.attempt, point);
             }
             _ => self.follower_reads.refuse(answer.attempt),
