@@ -69,11 +69,6 @@ impl Way {
         self.reads_max() == usize::MAX
     }
 
-    /// Reads do not age meanwhile: their entries may be right behind those values.
-    fn is_clogged(&self) -> bool {
-        self.clogged_ticks > 0
-    }
-
     fn reads_max(&self) -> usize {
         match (self.clogged_ticks, self.sparing_ticks) {
             (0, 0) => usize::MAX,
@@ -278,9 +273,9 @@ impl FollowerReads {
     pub fn tick(&mut self) -> Option<u64> {
         let mut is_late = false;
         for pending in &mut self.pending {
-            let is_asked = matches!(pending.stage, Stage::Asked(_));
-            pending.age_ticks += u32::from(is_asked || !self.way.is_clogged());
-            is_late |= is_asked && pending.age_ticks.is_multiple_of(RETRY_TICKS);
+            pending.age_ticks += 1;
+            is_late |= matches!(pending.stage, Stage::Asked(_))
+                && pending.age_ticks.is_multiple_of(RETRY_TICKS);
         }
         is_late.then(|| {
             self.latest_attempt += 1;
@@ -564,6 +559,26 @@ mod tests {
         reads.confirm(asked, point(5, 0));
         let is_left = |_: &u32| reads.tick().is_none() && reads.take_aged(Index(4)).len() == 1;
         assert_eq!((1..=PATIENCE_TICKS).find(is_left), Some(PATIENCE_TICKS));
+    }
+
+    #[test]
+    fn none_follow_reads_that_the_leader_is_late_with_and_few_after_it_has_been_for_long() {
+        for (late_ticks, free_ticks, left) in [
+            (1, 0, 0),
+            (PATIENCE_TICKS, 1, 100),
+            (PATIENCE_TICKS + 1, SPARING_TICKS - 1, PROBING_READS_MAX),
+            (PATIENCE_TICKS + 1, SPARING_TICKS, 100),
+        ] {
+            let mut reads = FollowerReads::new(LIFE);
+            (0..100).for_each(|sequence| reads.push(&parcel(sequence)));
+            let asked = reads.ask().expect("a question");
+            reads.confirm(asked, point(5, 0));
+            (0..PATIENCE_TICKS).for_each(|_| _ = reads.tick());
+            (0..late_ticks + free_ticks).for_each(|tick| reads.way.tick(tick < late_ticks));
+            assert_eq!(reads.take_aged(Index(4)).iter().map(ReadBatch::len).sum::<usize>(), left);
+            assert_eq!(runnable(&mut reads, 5, 0).len(), 100 - left);
+            assert_eq!(reads.held_bytes(), 0);
+        }
     }
 
     #[test]

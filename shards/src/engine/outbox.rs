@@ -83,6 +83,11 @@ impl Outbox {
         };
     }
 
+    /// Whether any do.
+    pub fn has_waiting(&self, to: Address) -> bool {
+        self.waiting.contains_key(&to)
+    }
+
     /// How many do on all of them.
     pub fn waiting_bytes(&self) -> usize {
         self.waiting.values().sum()

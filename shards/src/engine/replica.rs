@@ -607,7 +607,7 @@ impl Replica {
             self.raw.tick();
         }
         self.tick_mute();
-        self.tick_long_messages();
+        self.tick_long_messages(courier.outbox);
         if self.is_alone() && self.raw.raft.state == StateRole::Follower && !stands_back {
             // Nobody else can lead, and nobody's lease rests on this replica.
             let _ = self.raw.campaign();

@@ -182,3 +182,34 @@ fn a_snapshot_that_begins_anew_again_and_again_lets_the_others_by() {
     }
     assert_eq!(digest(&play, 3), digest(&play, 2));
 }
+
+#[test]
+fn entries_that_wait_for_those_of_other_shards_on_a_narrow_link_are_not_sent_again() {
+    const SHARDS: u16 = 12;
+    const LINK_BYTES_PER_SECOND: u64 = MEBIBYTE / 4;
+    const SOCKET_BYTES: u64 = 2 * MEBIBYTE;
+    const LACKING_MEBIBYTES: u64 = 18;
+    let options = Options { shards: SHARDS, durability: Durability::Fsync, ..quiet() };
+    let mut play = Play::with(options, 8 * u64::from(SHARDS));
+    play.stage.world.crash(NodeId(3), Loss::Memory);
+    play.write(Load::Rate(0), 2 * SECOND);
+    play.write(Load::Rate(LACKING_MEBIBYTES), SECOND);
+    play.stage.world.network.slow_nodes.insert(NodeId(3), LINK_BYTES_PER_SECOND);
+    play.stage.world.boot(NodeId(3));
+    // Seconds in which a link was busy, of both leaders together.
+    let mut busy_seconds = 0;
+    for _ in 0..150 {
+        assert_eq!(play.write(Load::Rate(0), SECOND).snapshots, 0);
+        let world = &mut play.stage.world;
+        for from in [at(1), at(2)] {
+            let lasts =
+                world.network.links[&(from, at(3))].last_arrival[1].saturating_sub(world.now);
+            let bytes = (lasts * LINK_BYTES_PER_SECOND / SECOND).saturating_sub(SOCKET_BYTES);
+            world.mail(from, None, Mail::BulkWaits(at(3), bytes as usize));
+            busy_seconds += u64::from(lasts > 0);
+        }
+    }
+    let mebibytes = busy_seconds * LINK_BYTES_PER_SECOND / MEBIBYTE;
+    println!("{mebibytes} MiB were sent");
+    assert!(mebibytes.abs_diff(LACKING_MEBIBYTES) <= 1 && play.has_caught_up());
+}

@@ -380,7 +380,8 @@ fn a_follower_whose_link_is_full_of_the_leaders_answers_comes_to_answer_by_itsel
 #[test]
 fn so_does_one_whose_entries_wait_behind_those_answers() {
     // With short pauses it lacks so many entries that it would leave reads at once.
-    for (value_bytes, count, pause_ms) in [(6_400, 100, 200), (512, 8_000, 200), (512, 2_000, 2)] {
+    for (value_bytes, count, pause_ms) in [(6_400, 100, 200), (512, 8_000, 200), (6_400, 1_000, 2)]
+    {
         let options = Options { long_bytes_min: 4 << 10, delay_min: MILLI, ..scaled() };
         let mut play = readers_of(value_bytes, count, options);
         play.stage.world.network.slow_nodes.insert(at(2).node, LINK_BYTES_PER_SECOND);

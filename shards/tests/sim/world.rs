@@ -45,6 +45,8 @@ pub enum Mail {
     LinkUp(Address, u16),
     /// See [`Input::LinkDown`].
     LinkDown(Address),
+    /// See [`Input::BulkWaits`].
+    BulkWaits(Address, usize),
     /// The end of a disk operation.
     Disk(u64, Result<(), DiskError>),
     /// See [`Input::DiskRoom`].
@@ -416,6 +418,7 @@ impl World {
                 Mail::Frame(from, bytes) => Input::Frame { from: *from, bytes },
                 Mail::LinkUp(to, cores) => Input::LinkUp { to: *to, cores: *cores },
                 Mail::LinkDown(to) => Input::LinkDown { to: *to },
+                Mail::BulkWaits(to, bytes) => Input::BulkWaits { to: *to, bytes: *bytes },
                 Mail::Disk(id, result) => Input::Disk { id: *id, result: result.clone() },
                 Mail::DiskRoom(bytes) => Input::DiskRoom(*bytes),
                 Mail::Requests(batch) => Input::Requests(batch),

@@ -36,6 +36,8 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use super::arrears::Arrears;
 use super::{INFLIGHT_MESSAGES_MAX, Replica};
 use crate::contract::Lane;
+use crate::engine::outbox::Outbox;
+use crate::ids::ReplicaId;
 
 /// A message is long if its entries have so many times the bytes of one that raft-rs has only a
 /// stub of. Many short entries, as a returning follower needs them, are as long together.
@@ -48,7 +50,8 @@ const INFLIGHT_LONG_MESSAGES_MAX: usize = 8;
 /// Short messages behind a long one, after which a gap is waited for.
 const FOLLOWING_MESSAGES_MIN: u32 = 64;
 /// Ticks after which a message without an answer is taken for lost, whatever may have happened (20
-/// s). On a slow link it may as well wait for those of other shards.
+/// s). They count from when nothing waits for its connection: behind those of other shards it may
+/// take minutes, and each copy would make that longer for all.
 const LOST_TICKS: u32 = 400;
 
 /// Bytes from which on a message between nodes is long (64 KiB), if raft-rs has stubs of entries
@@ -162,9 +165,11 @@ impl LongMessages {
         span.map_or(INFLIGHT_MESSAGES_MAX, Span::inflight_messages_max)
     }
 
-    /// Notes that time passes.
-    pub fn tick(&mut self) {
-        self.spans.iter_mut().for_each(|span| span.ticks += 1);
+    /// Notes that time passes, but for followers whose connection `is_full`.
+    pub fn tick(&mut self, is_full: impl Fn(u64) -> bool) {
+        for span in &mut self.spans {
+            span.ticks = if is_full(span.to) { 0 } else { span.ticks + 1 };
+        }
         self.end_spans(|span| span.ticks >= LOST_TICKS);
     }
 
@@ -301,8 +306,9 @@ impl Replica {
     }
 
     /// Notes that time passes for what is on its way.
-    pub(super) fn tick_long_messages(&mut self) {
-        self.long_messages.tick();
+    pub(super) fn tick_long_messages(&mut self, outbox: &Outbox) {
+        let home = |follower| outbox.home(self.shard, ReplicaId(follower).node());
+        self.long_messages.tick(|follower| outbox.has_waiting(home(follower)));
         self.tell_limits();
     }
 
@@ -410,7 +416,7 @@ mod tests {
         assert_eq!(after_a_refusal, (Lane::Bulk, 4, vec![5, 6, 7]));
         for _ in 0..LOST_TICKS {
             assert_eq!(send(messages, append(1, 5, 7), LONG, 4), (Lane::Bulk, 7, vec![]));
-            messages.tick();
+            messages.tick(|_| false);
         }
         let after_some_time = send(messages, append(1, 5, 7), LONG, 4);
         assert_eq!(after_some_time, (Lane::Bulk, 4, vec![5, 6, 7]));
