@@ -221,12 +221,15 @@ pub enum Input<'a> {
         to: Address,
     },
     /// About so many bytes wait to be sent on the bulk lane of a link. It holds until the next of
-    /// these, or the end of the link. Long answers are refused before they would break it.
+    /// these, or the end of the link. Long answers are refused before they would break it, or
+    /// where they would be late.
     BulkWaits {
         /// The other end.
         to: Address,
         /// How many.
         bytes: usize,
+        /// How many that had waited were sent since the link came up.
+        carried_bytes: u64,
     },
     /// A disk operation has ended.
     Disk {

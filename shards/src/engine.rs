@@ -8,6 +8,7 @@
 
 mod admission;
 mod announcing;
+mod bulk_backlog;
 mod care;
 mod checkpoint;
 mod checkpoint_plan;
@@ -248,7 +249,10 @@ impl Core {
             }
             Input::LinkUp { to, cores } => self.link_up(to, cores),
             Input::LinkDown { to } => self.link_down(to, outputs),
-            Input::BulkWaits { to, bytes } => self.outbox.note_waiting(to, bytes),
+            Input::BulkWaits { to, bytes, carried_bytes } => {
+                let deadline = self.config.request_deadline;
+                self.outbox.backlog(to).note((bytes, carried_bytes), now.monotonic, deadline);
+            }
             Input::Disk { id, result } => self.take_completion(id, result, outputs),
             Input::DiskRoom(bytes) => self.journal.room_bytes = bytes,
             Input::Admin(command) => self.take_admin(command),

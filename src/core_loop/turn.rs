@@ -173,9 +173,9 @@ impl State {
     /// Keeps the engine informed of what waits on a lane that was just written to.
     pub fn note_written(&mut self, to: Address, lane: Lane) {
         if lane == Lane::Bulk
-            && let Some(bytes) = self.peers.tell_bulk(to)
+            && let Some((bytes, carried_bytes)) = self.peers.tell_bulk(to)
         {
-            self.step(Input::BulkWaits { to, bytes });
+            self.step(Input::BulkWaits { to, bytes, carried_bytes });
         }
     }
 

@@ -334,8 +334,8 @@ impl Peers {
         Some(self.writer(pending)?.write_on(recycle))
     }
 
-    /// About how many bytes wait on the bulk lane to `to`, if that is news.
-    pub fn tell_bulk(&mut self, to: Address) -> Option<usize> {
+    /// What [`Writer::tell_waiting`] says of the bulk lane to `to`.
+    pub fn tell_bulk(&mut self, to: Address) -> Option<(usize, u64)> {
         self.links.get_mut(&to)?.standing.as_mut()?.bulk.as_mut()?.tell_waiting()
     }
 

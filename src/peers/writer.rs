@@ -94,6 +94,8 @@ pub struct Writer {
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
     told_bytes: usize,
+    /// What was sent of all that has waited.
+    carried_bytes: u64,
     /// Whether somebody waits for room, for others to run, or for a connection.
     attended: bool,
 }
@@ -111,6 +113,7 @@ impl Writer {
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             told_bytes: 0,
+            carried_bytes: 0,
             attended: false,
         }
     }
@@ -130,10 +133,12 @@ impl Writer {
         self.waiting_bytes
     }
 
-    /// About how many bytes wait, if that is not what it has said last.
-    pub fn tell_waiting(&mut self) -> Option<usize> {
+    /// About how many bytes wait, if that is not what it has said last, and how many have left that
+    /// had waited.
+    pub fn tell_waiting(&mut self) -> Option<(usize, u64)> {
         let bytes = self.waiting_bytes / TOLD_STEP_BYTES * TOLD_STEP_BYTES;
-        (std::mem::replace(&mut self.told_bytes, bytes) != bytes).then_some(bytes)
+        (std::mem::replace(&mut self.told_bytes, bytes) != bytes)
+            .then_some((bytes, self.carried_bytes))
     }
 
     /// Ends the connection, which wakes whoever waits on it.
@@ -229,6 +234,7 @@ impl Writer {
             };
             left -= count;
             self.waiting_bytes -= count;
+            self.carried_bytes += count as u64;
             while self.waiting.front_mut().is_some_and(|first| first.advance(&mut count)) {
                 if let Some(Waiting { bytes: Buffer::Own(bytes), .. }) = self.waiting.pop_front() {
                     recycle(bytes);

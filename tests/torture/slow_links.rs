@@ -335,3 +335,59 @@ fn a_replica_answers_reads_again_after_those_of_others_have_filled_the_link_from
     });
     assert!(has_recovered, "no more is answered than the link carries");
 }
+
+/// So many clients of node 3 each ask for a value of their own that node 1 has, one request after
+/// the other, made of `words` and the key. Returns what part of the link's bytes they get.
+fn share_of_link(clients: usize, value_bytes: usize, words: &[&[u8]]) -> f64 {
+    let _turn = crate::turn();
+    let cluster = start();
+    await_rest(&cluster);
+    let connect = |node, port| {
+        let connection = wire::connect(cluster.socket(node, port), ANSWER_DEADLINE);
+        Resp::over(connection.expect("the node takes connections"))
+    };
+    let (mut leader, value) = (connect(1, CORE_PORT), vec![7; value_bytes]);
+    let mut set = |key: &str| leader.call(&[b"SET", key.as_bytes(), &value]).expect("an answer");
+    let mut tags = (0..).map(|attempt| format!("{{{attempt}}}"));
+    let tag = tags.find(|tag| set(tag).is_ok()).expect("it leads some");
+    let keys: Vec<_> = (0..clients).map(|number| format!("{tag}{number}")).collect();
+    keys.iter().for_each(|key| assert!(set(key).is_ok()));
+    cluster.proxy.set(1, 3, Rule::Throttle(LINK_BYTES_PER_SECOND));
+    let (outcomes, stop) = (&Outcomes::default(), &AtomicBool::new(false));
+    let [answered, refused, _] = std::thread::scope(|scope| {
+        for key in &keys {
+            let (mut door, request) =
+                (connect(3, ANY_CORE_PORT), [words, &[key.as_bytes()]].concat());
+            scope.spawn(move || {
+                while !stop.load(Ordering::Relaxed) {
+                    if let Value::Bulk(_) = door.call(&request).expect("an answer") {
+                        outcomes.acknowledged.fetch_add(1, Ordering::Relaxed);
+                    } else {
+                        outcomes.refused.fetch_add(1, Ordering::Relaxed);
+                        pause(LOOK_PERIOD);
+                    }
+                }
+            });
+        }
+        // What was sent before the link was known to be narrow has to pass.
+        pause(SPAN + SPAN / 2);
+        outcomes.take();
+        pause(SPAN);
+        stop.store(true, Ordering::Relaxed);
+        outcomes.take()
+    });
+    let share = (answered * value_bytes) as f64 / (LINK_BYTES_PER_SECOND * SPAN.as_secs()) as f64;
+    println!("{answered} answered, {refused} refused: {share:.2} of the link");
+    share
+}
+
+#[test]
+fn of_more_long_reads_than_a_link_carries_a_part_is_answered() {
+    assert!(share_of_link(100, 256 << 10, &[b"GET"]) > 0.2);
+}
+
+#[test]
+fn so_is_a_part_of_the_scripts_that_read_long_values() {
+    let script = b"return redis.call('GET', KEYS[1]):sub(1, 1)";
+    assert!(share_of_link(64, 200_000, &[b"EVAL", script, b"1"]) > 0.1);
+}

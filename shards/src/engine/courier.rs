@@ -17,7 +17,7 @@ use super::outbox::Outbox;
 use super::replica::{MESSAGE_BYTES_MAX, Replica, tell_delay};
 use super::router::Parked;
 use super::transfers::Transfers;
-use super::work::Work;
+use super::work::{COUNTED_BYTES_MIN, Work};
 use super::{Origin, Parcel, siblings};
 use crate::collections::places::search_bytes;
 use crate::command::Operation;
@@ -71,6 +71,17 @@ impl Courier<'_> {
             } else if operation.searches_area() {
                 self.work.note_area(search_bytes(outcome.status, outcome.number));
             }
+        }
+        if let Origin::Remote { to, .. } = *origin
+            && value_len >= COUNTED_BYTES_MIN
+            && operation.is_read()
+            && !self.outbox.takes_answer(
+                to,
+                value_len,
+                matches!(operation, Operation::GetPart { .. }),
+            )
+        {
+            return self.fail(shard, view, &[*origin], Status::Overloaded);
         }
         let waiting_bytes = || match *origin {
             Origin::Local(_) => 0,

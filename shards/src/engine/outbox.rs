@@ -5,9 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use super::bulk_backlog::BulkBacklog;
 use super::frames::FrameBuilder;
 use crate::contract::{Lane, OutFrame, Outputs};
-use crate::ids::{Address, CoreIndex, NodeId, ShardId};
+use crate::ids::{Address, CoreIndex, Nanos, NodeId, ShardId};
 use crate::placement::Placement;
 
 /// All frames being built on one core.
@@ -26,8 +27,8 @@ pub struct Outbox {
     closed: Vec<OutFrame>,
     /// Links that are up, sorted.
     links: Vec<Address>,
-    /// Bytes of earlier turns that wait on bulk lanes, where any do.
-    waiting: BTreeMap<Address, usize>,
+    /// The bulk lanes on which something waits, or has for long.
+    waiting: BTreeMap<Address, BulkBacklog>,
     /// Bytes from which on requests and replies are long.
     long_bytes_min: usize,
 }
@@ -75,28 +76,38 @@ impl Outbox {
         self.waiting.remove(&to);
     }
 
-    /// Notes how many bytes wait on the bulk lane to `to`.
-    pub fn note_waiting(&mut self, to: Address, bytes: usize) {
-        match bytes {
-            0 => self.waiting.remove(&to),
-            _ => self.waiting.insert(to, bytes),
-        };
+    /// What is known of the bytes that wait on the bulk lane to `to`.
+    pub fn backlog(&mut self, to: Address) -> &mut BulkBacklog {
+        self.waiting.entry(to).or_default()
     }
 
-    /// Whether any do.
+    /// Time has passed.
+    pub fn tick(&mut self, now: Nanos) {
+        self.waiting.retain(|_, backlog| backlog.tick(now));
+    }
+
+    /// Whether any bytes wait there.
     pub fn has_waiting(&self, to: Address) -> bool {
-        self.waiting.contains_key(&to)
+        self.waiting.get(&to).is_some_and(|backlog| backlog.waiting_bytes() > 0)
     }
 
     /// How many do on all of them.
     pub fn waiting_bytes(&self) -> usize {
-        self.waiting.values().sum()
+        self.waiting.values().map(BulkBacklog::waiting_bytes).sum()
     }
 
     /// Behind how many bytes of earlier turns an outcome would wait, as far as is known.
     pub fn waiting_before_reply(&self, to: Address, value_len: usize) -> usize {
-        let waiting = self.waiting.get(&to).copied();
+        let waiting = self.waiting.get(&to).map(BulkBacklog::waiting_bytes);
         waiting.filter(|_| self.reply_lane(to, value_len) == Lane::Bulk).unwrap_or(0)
+    }
+
+    /// Counts the value for a read, unless it would be late: see [`BulkBacklog::takes_answer`].
+    #[inline]
+    pub fn takes_answer(&mut self, to: Address, value_len: usize, goes_on: bool) -> bool {
+        self.waiting.is_empty()
+            || self.reply_lane(to, value_len) != Lane::Bulk
+            || self.waiting.get_mut(&to).is_none_or(|it| it.takes_answer(value_len, goes_on))
     }
 
     /// Addresses of all links that are up.
@@ -177,6 +188,7 @@ impl Outbox {
 
     /// Hands all frames over to the driver.
     pub fn flush(&mut self, outputs: &mut Outputs) {
+        self.waiting.values_mut().for_each(BulkBacklog::end_turn);
         outputs.frames.append(&mut self.closed);
         for ((to, lane), mut builder) in self.frames.drain(..) {
             if !builder.is_empty() {

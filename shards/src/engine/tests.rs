@@ -374,7 +374,9 @@ fn a_long_answer_is_refused_before_it_would_break_its_link_and_all_others_are_gi
         status.expect("an answer")
     };
     let up = |to| Input::LinkUp { to, cores: 1 };
-    let waiting = |mebibytes: usize| vec![Input::BulkWaits { to: full, bytes: mebibytes << 20 }];
+    let waiting = |mebibytes: usize| {
+        vec![Input::BulkWaits { to: full, bytes: mebibytes << 20, carried_bytes: 0 }]
+    };
     let read = Command { key: b"key", operation: Operation::Get { peek: true } };
     let (condition, expiry) = (SetCondition::Always, Expiry::Never);
     let operation = Operation::Set { value: &long, flags: 0, condition, expiry, return_old: true };

@@ -92,6 +92,7 @@ impl Core {
         self.recall_unanswered(now, outputs);
         self.router.stir_all();
         self.admission.tick(now.monotonic);
+        self.outbox.tick(now.monotonic);
         if self.ticks.is_multiple_of(ANNOUNCE_TICKS) {
             self.announce_all();
         }

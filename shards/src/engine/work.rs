@@ -72,7 +72,7 @@ const LOOKED_AT_BYTES_PER_TURN: u64 = 128 << 20;
 /// Bytes of collections that a turn passes to move them: some milliseconds, if all are moved.
 const RELOCATION_BYTES_PER_TURN: usize = 4 << 20;
 /// Shorter values are not counted: they take little more than the request for them.
-const COUNTED_BYTES_MIN: usize = 128;
+pub(super) const COUNTED_BYTES_MIN: usize = 128;
 
 /// What is left of a turn's share, and who waits for the next. See the module's description.
 #[derive(Debug)]

@@ -418,7 +418,9 @@ impl World {
                 Mail::Frame(from, bytes) => Input::Frame { from: *from, bytes },
                 Mail::LinkUp(to, cores) => Input::LinkUp { to: *to, cores: *cores },
                 Mail::LinkDown(to) => Input::LinkDown { to: *to },
-                Mail::BulkWaits(to, bytes) => Input::BulkWaits { to: *to, bytes: *bytes },
+                Mail::BulkWaits(to, bytes) => {
+                    Input::BulkWaits { to: *to, bytes: *bytes, carried_bytes: 0 }
+                }
                 Mail::Disk(id, result) => Input::Disk { id: *id, result: result.clone() },
                 Mail::DiskRoom(bytes) => Input::DiskRoom(*bytes),
                 Mail::Requests(batch) => Input::Requests(batch),

@@ -41,6 +41,11 @@ impl Breadth {
         self.0 = self.0.min(fitting as usize).max(1);
     }
 
+    /// The way from the leader has had room for the values of so many keys only.
+    pub fn note_no_room(&mut self, keys: usize) {
+        self.0 = self.0.min(keys / 2).max(1);
+    }
+
     /// A round has read so many keys and bytes.
     pub fn note_read(&mut self, keys: usize, bytes: usize) {
         if 2 * keys >= self.0 && bytes <= FOUND_BYTES_MAX / 4 {

@@ -712,14 +712,7 @@ impl Line {
         let mut replies = found.iter().filter_map(|found| found.reply);
         let failure = replies.find(is_failure).map(|reply| reply.status);
         if let Some(status) = failure {
-            let text = match status {
-                Status::TooLarge => errors::READS_TOO_MUCH,
-                status => errors::of_status(status),
-            };
-            for job in self.jobs.drain(..) {
-                rounds.refuse(job, text);
-            }
-            return;
+            return self.fail(status, &found, rounds);
         }
         let values = found.iter().filter_map(|found| found.value.as_ref());
         self.breadth.note_read(found.len(), values.map(Vec::len).sum());
@@ -739,6 +732,25 @@ impl Line {
         }
         found.extend(guessed.into_iter().map(Found::absent));
         self.conclude(shard, &found, (played, effects, outcomes), rounds, context);
+    }
+
+    /// Ends a round that could not read all. Where long values have come and there was no room for
+    /// more, fewer scripts begin anew: all would be sent again, and make the same round.
+    fn fail(&mut self, status: Status, found: &[Found], rounds: &mut Rounds) {
+        let values = || found.iter().filter_map(|found| found.value.as_ref());
+        let has_much = values().map(Vec::len).sum::<usize>() >= WHOLE_BYTES_MAX;
+        if status == Status::Overloaded && has_much && self.jobs.len() > 1 {
+            self.breadth.note_no_room(values().count());
+            self.scripts_max = Some(self.jobs.len() / 2);
+            return self.begin_anew(0);
+        }
+        let text = match status {
+            Status::TooLarge => errors::READS_TOO_MUCH,
+            status => errors::of_status(status),
+        };
+        for job in self.jobs.drain(..) {
+            rounds.refuse(job, text);
+        }
     }
 
     /// Reads the keys that nothing is known of, and lets the scripts run again. A wrong guess would
