@@ -34,7 +34,7 @@ use self::reading::unread_bytes;
 use super::Shared;
 use super::backlog::Backlog;
 use super::corks::CORKED_BYTES_MAX;
-use super::handshakes::Party;
+use super::handshakes::{FRESH_SPAN, Party, Ticket};
 use super::held_input::HeldInput;
 use super::linger::linger;
 use super::shares::{Debt, Standing};
@@ -552,12 +552,35 @@ impl Client {
     }
 }
 
+/// Takes the next step of a client's handshake when it is his turn.
+async fn shake_hands(
+    shared: &Rc<Shared>,
+    id: ConnectionId,
+    stream: &Stream,
+    mut place: Ticket,
+) -> Next {
+    loop {
+        let step = shared.handshakes.step(place, || shared.read_client(id));
+        if let Some(next) = with_deadline(FRESH_SPAN, step).await {
+            return next;
+        }
+        if stream.has_begun_handshake() {
+            continue;
+        }
+        // That takes no signature, and at the end of the line he would keep his seat for long.
+        if stream.has_hung_up() {
+            return shared.read_client(id);
+        }
+        place = place.late();
+    }
+}
+
 /// Serves one connection until it ends.
 pub async fn serve_client(shared: Rc<Shared>, id: ConnectionId, stream: Rc<Stream>) {
     let ticket = shared.handshakes.ticket(Party::Client);
     let lingers = loop {
         let next = match stream.is_shaking_hands() {
-            true => shared.handshakes.step(ticket, || shared.read_client(id)).await,
+            true => shake_hands(&shared, id, &stream, ticket).await,
             false => shared.read_client(id),
         };
         match next {

@@ -10,6 +10,10 @@
 //! Other nodes go first. Of clients, who has connected first does, with each of his steps: behind
 //! the others he would be late for the last one, and his signature made in vain.
 //!
+//! But who has waited for [`FRESH_SPAN`] without a first step goes behind those who have not. In a
+//! line that is longer than the patience of its clients the first is always about to give up, and
+//! comes again when he has: all signatures would be in vain, for ever (ADR 97).
+//!
 //! The line is no longer than there are connections, and those have a deadline for the handshake.
 
 use std::cell::{Cell, RefCell};
@@ -20,6 +24,8 @@ use std::time::{Duration, Instant};
 /// For how long steps of handshakes begin between two looks, at least and at most.
 const SPAN_MIN: Duration = Duration::from_micros(500);
 const SPAN_MAX: Duration = Duration::from_millis(10);
+/// Less than clients wait for a handshake, with room for their trips.
+pub const FRESH_SPAN: Duration = Duration::from_millis(100);
 /// Connections of the line that are woken at once: more than there is time for, as a rule.
 const CALLS_MAX: usize = 64;
 
@@ -30,11 +36,20 @@ pub enum Party {
     Node,
     /// A client.
     Client,
+    /// One who may be about to give up.
+    LateClient,
 }
 
 /// A connection's place in the line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ticket(Party, u64);
+
+impl Ticket {
+    /// The place of the same client when he is late.
+    pub fn late(self) -> Ticket {
+        Ticket(Party::LateClient, self.1)
+    }
+}
 
 /// See the module's description.
 #[derive(Debug, Default)]
@@ -80,6 +95,12 @@ impl Handshakes {
         let outcome = step();
         self.spent.set(self.spent.get() + began.elapsed());
         outcome
+    }
+
+    /// Who is first in line.
+    #[cfg(test)]
+    pub fn first(&self) -> Option<Party> {
+        self.line.borrow().first_key_value().map(|(ticket, _)| ticket.0)
     }
 
     /// The core is about to look at its sockets. Returns whether anybody was woken. `now` is asked

@@ -144,6 +144,12 @@ impl Stream {
         self.is_shaking_hands() && !self.protection.as_deref().is_some_and(is_optional)
     }
 
+    /// Whether the first message of TLS was looked at.
+    pub fn has_begun_handshake(&self) -> bool {
+        let protection = self.protection.as_deref();
+        protection.is_some_and(|protection| matches!(*protection.borrow(), Protection::Tls(_)))
+    }
+
     /// Has what comes on it heard before the clients that were ready earlier.
     pub fn make_urgent(&self) {
         self.registration.make_urgent(&self.socket);

@@ -13,11 +13,13 @@ use rustls::server::ResolvesServerCertUsingSni;
 
 use super::{Plan, open_by_hand, open_protected, wait_until};
 use crate::core_loop::client::serve_client;
+use crate::core_loop::handshakes::FRESH_SPAN;
 use crate::core_loop::handshakes::tests::sign;
 use crate::core_loop::{Party, Shared};
 use crate::net::protection::{Protection, TLS_HANDSHAKE};
-use crate::net::runtime::{let_others_run, on_an_executor, spawn};
+use crate::net::runtime::{let_others_run, on_an_executor, spawn, yield_now};
 use crate::net::stream::{Stream, Transfer, Transport};
+use crate::net::{clock, timers};
 use crate::peers::outbound::receive_some;
 
 /// What a server without a certificate expects of a client.
@@ -62,7 +64,7 @@ fn clients_and_nodes_wait_in_line_when_the_time_for_handshakes_is_spent() {
             let serving = shared.clone();
             spawn(async move {
                 match party {
-                    Party::Client => serve_client(serving, id, stream).await,
+                    Party::Client | Party::LateClient => serve_client(serving, id, stream).await,
                     Party::Node => {
                         let _ = receive_some(&serving.handshakes, &stream, &mut vec![], 1).await;
                     }
@@ -84,5 +86,28 @@ fn what_a_client_has_sent_who_has_left_is_not_looked_at() {
         drop(far);
         wait_until("it has left", || stream.has_hung_up());
         assert_eq!(stream.receive(&mut [MaybeUninit::uninit(); 64]).ok(), Some(Transfer::End));
+    });
+}
+
+#[test]
+fn a_client_who_has_waited_long_lets_newer_ones_pass_and_leaves_the_line_when_he_hangs_up() {
+    on_an_executor(|| async {
+        let shared = Plan::single().assemble().shared;
+        let (id, far) = open_protected(&shared, Some(expectation(false)));
+        let stream = shared.state.borrow().clients.get(id).expect("it is open").stream();
+        // Nobody renews the time, so that he stays in line.
+        shared.handshakes.step(shared.handshakes.ticket(Party::Node), sign).await;
+        spawn(serve_client(shared.clone(), id, stream));
+        let until = async |is_true: &dyn Fn() -> bool| {
+            let began = Instant::now();
+            while !is_true() && began.elapsed() < 100 * FRESH_SPAN {
+                timers::wake_due(clock::monotonic());
+                yield_now().await;
+            }
+            is_true()
+        };
+        assert!(until(&|| shared.handshakes.first() == Some(Party::LateClient)).await);
+        drop(far);
+        assert!(until(&|| shared.handshakes.first().is_none()).await);
     });
 }
