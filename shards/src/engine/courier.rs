@@ -75,11 +75,7 @@ impl Courier<'_> {
         if let Origin::Remote { to, .. } = *origin
             && value_len >= COUNTED_BYTES_MIN
             && operation.is_read()
-            && !self.outbox.takes_answer(
-                to,
-                value_len,
-                matches!(operation, Operation::GetPart { .. }),
-            )
+            && !self.outbox.takes_answer(to, value_len, operation)
         {
             return self.fail(shard, view, &[*origin], Status::Overloaded);
         }

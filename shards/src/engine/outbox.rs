@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use super::bulk_backlog::BulkBacklog;
 use super::frames::FrameBuilder;
+use crate::command::Operation;
 use crate::contract::{Lane, OutFrame, Outputs};
 use crate::ids::{Address, CoreIndex, Nanos, NodeId, ShardId};
 use crate::placement::Placement;
@@ -104,10 +105,15 @@ impl Outbox {
 
     /// Counts the value for a read, unless it would be late: see [`BulkBacklog::takes_answer`].
     #[inline]
-    pub fn takes_answer(&mut self, to: Address, value_len: usize, goes_on: bool) -> bool {
+    pub fn takes_answer(
+        &mut self,
+        to: Address,
+        value_len: usize,
+        operation: &Operation<'_>,
+    ) -> bool {
         self.waiting.is_empty()
             || self.reply_lane(to, value_len) != Lane::Bulk
-            || self.waiting.get_mut(&to).is_none_or(|it| it.takes_answer(value_len, goes_on))
+            || self.waiting.get_mut(&to).is_none_or(|it| it.takes_answer(value_len, operation))
     }
 
     /// Addresses of all links that are up.

@@ -5,7 +5,8 @@
 //! whole for every few scripts. Its rounds learn from each other instead. Keys are counted and not
 //! scripts, since any number of those may share one.
 //!
-//! Nothing is kept of a line that has run empty.
+//! Nothing is kept of a line that has run empty, but what the way from its leader has taught it:
+//! scripts that fail together leave it empty, and come again together (ADR 97).
 
 use shards::transaction::TRANSACTION_COMMANDS_MAX;
 
@@ -19,11 +20,14 @@ const SPARE_TIMES: usize = 4;
 
 /// How many different keys the next round reads, unless its first script has more.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Breadth(usize);
+pub(super) struct Breadth {
+    keys_max: usize,
+    is_of_way: bool,
+}
 
 impl Default for Breadth {
     fn default() -> Self {
-        Breadth(ROUND_KEYS_MAX)
+        Breadth { keys_max: ROUND_KEYS_MAX, is_of_way: false }
     }
 }
 
@@ -31,31 +35,37 @@ impl Breadth {
     /// Whether a round that has so many `keys` has room for a script with `named` ones, of which
     /// so many are `new` to it.
     pub fn admits(self, keys: usize, named: usize, new: impl FnOnce() -> usize) -> bool {
-        let is_within = |added| added == 0 || keys + added <= self.0;
+        let is_within = |added| added == 0 || keys + added <= self.keys_max;
         keys + named <= ROUND_KEYS_MAX && (is_within(named) || is_within(new()))
     }
 
     /// So many keys have had more `bytes` than a round takes. The next are to fill half of one.
     pub fn note_overflow(&mut self, keys: usize, bytes: u64) {
         let fitting = (keys * FOUND_BYTES_MAX / 2) as u64 / bytes.max(1);
-        self.0 = self.0.min(fitting as usize).max(1);
+        self.keys_max = self.keys_max.min(fitting as usize).max(1);
     }
 
     /// The way from the leader has had room for the values of so many keys only.
     pub fn note_no_room(&mut self, keys: usize) {
-        self.0 = self.0.min(keys / 2).max(1);
+        self.keys_max = self.keys_max.min(keys / 2).max(1);
+        self.is_of_way = true;
+    }
+
+    /// Whether it is narrow for that reason.
+    pub fn is_of_way(self) -> bool {
+        self.is_of_way && self.keys_max < ROUND_KEYS_MAX
     }
 
     /// A round has read so many keys and bytes.
     pub fn note_read(&mut self, keys: usize, bytes: usize) {
-        if 2 * keys >= self.0 && bytes <= FOUND_BYTES_MAX / 4 {
-            self.0 = (2 * self.0).min(ROUND_KEYS_MAX);
+        if 2 * keys >= self.keys_max && bytes <= FOUND_BYTES_MAX / 4 {
+            self.keys_max = (2 * self.keys_max).min(ROUND_KEYS_MAX);
         }
     }
 
     /// A round has had no time or room but for scripts with so many keys.
     pub fn note_cut(&mut self, keys: usize) {
-        self.0 = self.0.min(SPARE_TIMES * keys.max(1));
+        self.keys_max = self.keys_max.min(SPARE_TIMES * keys.max(1));
     }
 }
 
@@ -65,7 +75,10 @@ mod tests {
 
     #[test]
     fn a_round_whose_first_script_has_too_many_keys_takes_others_with_the_same_ones() {
-        assert_eq!([0, 1].map(|new| Breadth(4).admits(10, 10, || new)), [true, false]);
+        assert_eq!(
+            [0, 1].map(|new| Breadth { keys_max: 4, is_of_way: false }.admits(10, 10, || new)),
+            [true, false]
+        );
     }
 
     #[test]
@@ -74,9 +87,9 @@ mod tests {
         breadth.note_cut(1);
         for (keys, bytes, next) in [(4, 100, 8), (1, 100, 8), (8, FOUND_BYTES_MAX / 2, 8)] {
             breadth.note_read(keys, bytes);
-            assert_eq!(breadth.0, next, "behind {keys} keys with {bytes} bytes");
+            assert_eq!(breadth.keys_max, next, "behind {keys} keys with {bytes} bytes");
         }
-        (0..20).for_each(|_| breadth.note_read(breadth.0, 100));
-        assert_eq!(breadth.0, ROUND_KEYS_MAX);
+        (0..20).for_each(|_| breadth.note_read(breadth.keys_max, 100));
+        assert_eq!(breadth.keys_max, ROUND_KEYS_MAX);
     }
 }

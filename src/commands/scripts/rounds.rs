@@ -290,6 +290,8 @@ pub struct Rounds {
     /// An empty store for the next round.
     spare: Option<Box<Store>>,
     lines: BTreeMap<ShardId, Line>,
+    /// How many keys the next line of a shard begins with, where its leader's way was too narrow.
+    narrowed: BTreeMap<ShardId, Breadth>,
     /// Lines whose next step can be taken.
     due: VecDeque<ShardId>,
     wishes: Vec<Wish>,
@@ -315,7 +317,10 @@ impl Rounds {
         self.added += 1;
         let shard = job.shard;
         self.unpublished.begin(job.origin.0, job.number);
-        let line = self.lines.entry(shard).or_default();
+        let line = self.lines.entry(shard).or_insert_with(|| Line {
+            breadth: self.narrowed.remove(&shard).unwrap_or_default(),
+            ..Line::default()
+        });
         line.waiting.push_back(job);
         if matches!(line.phase, Phase::Idle) && line.waiting.len() == 1 {
             self.due.push_back(shard);
@@ -472,6 +477,8 @@ impl Rounds {
             line.go_on(shard, &mut rounds, context);
             if !matches!(line.phase, Phase::Idle) || !line.waiting.is_empty() {
                 rounds.lines.insert(shard, line);
+            } else if line.breadth.is_of_way() {
+                rounds.narrowed.insert(shard, line.breadth);
             }
         }
         let finished = std::mem::take(&mut rounds.finished);
@@ -734,14 +741,15 @@ impl Line {
         self.conclude(shard, &found, (played, effects, outcomes), rounds, context);
     }
 
-    /// Ends a round that could not read all. Where long values have come and there was no room for
-    /// more, fewer scripts begin anew: all would be sent again, and make the same round.
+    /// Ends a round that could not read all. Where long values have come and there was no room or
+    /// time for more, fewer scripts begin anew: all would be sent again, and make the same round.
     fn fail(&mut self, status: Status, found: &[Found], rounds: &mut Rounds) {
         let values = || found.iter().filter_map(|found| found.value.as_ref());
         let has_much = values().map(Vec::len).sum::<usize>() >= WHOLE_BYTES_MAX;
-        if status == Status::Overloaded && has_much && self.jobs.len() > 1 {
+        let can_narrow = self.jobs.first().is_some_and(|first| first.key_count() < found.len());
+        let is_of_way = matches!(status, Status::Overloaded | Status::ReadTimeout);
+        if is_of_way && has_much && self.jobs.len() > 1 && can_narrow {
             self.breadth.note_no_room(values().count());
-            self.scripts_max = Some(self.jobs.len() / 2);
             return self.begin_anew(0);
         }
         let text = match status {

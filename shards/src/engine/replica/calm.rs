@@ -75,6 +75,7 @@ impl Replica {
             && has_left_office
             && self.follows().is_some()
             && self.muted_ticks == 0
+            && self.follower_reads.way.is_free()
             && self.snapshot_use.is_none()
             && self.follower_reads.is_empty()
             && self.is_compact()
