@@ -47,6 +47,13 @@ pub enum Rule {
     Throttle(u64),
 }
 
+/// Left to itself the kernel keeps up to tens of megabytes for a socket of the proxy, in some runs:
+/// seconds of a throttled link that no sender knows of.
+fn tune(stream: &TcpStream) {
+    let _ = stream.set_nodelay(true);
+    let _ = socket2::SockRef::from(stream).set_recv_buffer_size(BUFFER_BYTES_MAX);
+}
+
 /// The end of a link: which node at which address.
 #[derive(Clone, Copy, Debug)]
 pub struct Route {
@@ -274,7 +281,7 @@ impl Relay {
 
     fn accept(&mut self, door: usize) {
         while let Ok((stream, _)) = self.doors[door].listener.accept() {
-            let _ = stream.set_nodelay(true);
+            tune(&stream);
             self.make_room();
             let Door { route, port, .. } = self.doors[door];
             self.born += 1;
@@ -337,7 +344,7 @@ impl Relay {
             let target = SocketAddr::new(connection.route.target, connection.port);
             match TcpStream::connect(target) {
                 Ok(stream) => {
-                    let _ = stream.set_nodelay(true);
+                    tune(&stream);
                     connection.far = Some(Side { stream, readable: false, writable: false });
                     if !self.register(place, true) {
                         fate = Fate::Breaks;

@@ -8,8 +8,8 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Barrier};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -354,11 +354,13 @@ fn share_of_link(clients: usize, value_bytes: usize, words: &[&[u8]]) -> f64 {
     keys.iter().for_each(|key| assert!(set(key).is_ok()));
     cluster.proxy.set(1, 3, Rule::Throttle(LINK_BYTES_PER_SECOND));
     let (outcomes, stop) = (&Outcomes::default(), &AtomicBool::new(false));
+    let all_at_once = &Barrier::new(clients);
     let [answered, refused, _] = std::thread::scope(|scope| {
         for key in &keys {
             let (mut door, request) =
                 (connect(3, ANY_CORE_PORT), [words, &[key.as_bytes()]].concat());
             scope.spawn(move || {
+                all_at_once.wait();
                 while !stop.load(Ordering::Relaxed) {
                     if let Value::Bulk(_) = door.call(&request).expect("an answer") {
                         outcomes.acknowledged.fetch_add(1, Ordering::Relaxed);
@@ -389,5 +391,5 @@ fn of_more_long_reads_than_a_link_carries_a_part_is_answered() {
 #[test]
 fn so_is_a_part_of_the_scripts_that_read_long_values() {
     let script = b"return redis.call('GET', KEYS[1]):sub(1, 1)";
-    assert!(share_of_link(64, 200_000, &[b"EVAL", script, b"1"]) > 0.1);
+    assert!(share_of_link(64, 250_000, &[b"EVAL", script, b"1"]) > 0.2);
 }
