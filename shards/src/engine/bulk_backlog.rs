@@ -69,8 +69,8 @@ impl BulkBacklog {
         self.waiting_bytes
     }
 
-    /// Counts the answer to a read, unless it would be late. Further parts of a value have twice the
-    /// share, so that those are finished which were begun.
+    /// Counts the answer to a read, unless it would be late. Further parts of a value have twice
+    /// the share, so that those are finished which were begun.
     pub fn takes_answer(&mut self, bytes: usize, operation: &Operation<'_>) -> bool {
         let answers = (self.answer_bytes.min(self.waiting_bytes) + self.added_bytes) as u64;
         let all = (self.waiting_bytes + self.added_bytes) as u64;
