@@ -12,7 +12,7 @@
 //!
 //! But who has waited for [`FRESH_SPAN`] without a first step goes behind those who have not. In a
 //! line that is longer than the patience of its clients the first is always about to give up, and
-//! comes again when he has: all signatures would be in vain, for ever (ADR 97).
+//! comes again when he has: many signatures would be in vain (ADR 97).
 //!
 //! The line is no longer than there are connections, and those have a deadline for the handshake.
 

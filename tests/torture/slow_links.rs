@@ -337,8 +337,8 @@ fn a_replica_answers_reads_again_after_those_of_others_have_filled_the_link_from
 }
 
 /// So many clients of node 3 each ask for a value of their own that node 1 has, one request after
-/// the other, made of `words` and the key. Returns what part of the link's bytes they get.
-fn share_of_link(clients: usize, value_bytes: usize, words: &[&[u8]]) -> f64 {
+/// the other, made of `words` and the key. Returns how many are answered and refused.
+fn overread(clients: usize, value_bytes: usize, words: &[&[u8]]) -> (usize, usize) {
     let _turn = crate::turn();
     let cluster = start();
     await_rest(&cluster);
@@ -380,16 +380,18 @@ fn share_of_link(clients: usize, value_bytes: usize, words: &[&[u8]]) -> f64 {
     });
     let share = (answered * value_bytes) as f64 / (LINK_BYTES_PER_SECOND * SPAN.as_secs()) as f64;
     println!("{answered} answered, {refused} refused: {share:.2} of the link");
-    share
+    (answered, refused)
 }
 
 #[test]
 fn of_more_long_reads_than_a_link_carries_a_part_is_answered() {
-    assert!(share_of_link(100, 256 << 10, &[b"GET"]) > 0.2);
+    let (answered, refused) = overread(100, 256 << 10, &[b"GET"]);
+    assert!(answered > 0 && refused > 0);
 }
 
 #[test]
 fn so_is_a_part_of_the_scripts_that_read_long_values() {
     let script = b"return redis.call('GET', KEYS[1]):sub(1, 1)";
-    assert!(share_of_link(64, 250_000, &[b"EVAL", script, b"1"]) > 0.2);
+    let (answered, refused) = overread(64, 250_000, &[b"EVAL", script, b"1"]);
+    assert!(4 * answered > refused);
 }

@@ -5,6 +5,7 @@ use std::mem::MaybeUninit;
 use std::net::{TcpListener, TcpStream};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::{Context, Waker};
 use std::time::Instant;
 
 use rustls::ServerConfig;
@@ -107,6 +108,11 @@ fn a_client_who_has_waited_long_lets_newer_ones_pass_and_leaves_the_line_when_he
             is_true()
         };
         assert!(until(&|| shared.handshakes.first() == Some(Party::LateClient)).await);
+        let ticket = shared.handshakes.ticket(Party::Client);
+        let mut newer = Box::pin(shared.handshakes.step(ticket, || {}));
+        assert!(newer.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        assert_eq!(shared.handshakes.first(), Some(Party::Client));
+        drop(newer);
         drop(far);
         assert!(until(&|| shared.handshakes.first().is_none()).await);
     });

@@ -217,3 +217,34 @@ fn scripts_that_share_a_key_count_as_one_where_rounds_have_become_narrow() {
     let numbers = Vec::from_iter((0..17).chain([16; 43]));
     assert_eq!(keys_read_by_scripts(&mut rig, &numbers, 1 << 20), [17, 1, 8, 8]);
 }
+
+#[test]
+fn scripts_of_whose_long_values_only_some_have_come_do_not_make_the_same_round_again() {
+    const VALUE_BYTES: usize = 512 << 10;
+    let script = |number| format!("EVAL \"return #redis.call('GET',KEYS[1])\" 1 {{k}}{number}\r\n");
+    let numbers = Vec::from_iter(0..8);
+    for (status, answered) in [(Status::Overloaded, 8), (Status::ReadTimeout, 0)] {
+        let mut rig = Rig::new(PortKind::AnyCore);
+        keys_read_by_scripts(&mut rig, &numbers, VALUE_BYTES);
+        rig.exchange(b"");
+        rig.feed(numbers.iter().map(script).collect::<String>().as_bytes());
+        rig.advance_scripts();
+        let replies = rig.engine.run(&std::mem::take(&mut rig.requests), rig.now.wall);
+        assert_eq!(replies.len(), numbers.len());
+        if status == Status::ReadTimeout {
+            rig.now.monotonic.0 += 60_000_000_000;
+        }
+        for (number, (reply, value)) in replies.into_iter().enumerate() {
+            match number < 4 {
+                true => rig.reply(reply, value.as_deref()),
+                false => rig.reply(shards::reply::Reply::bare(reply.token, status), None),
+            }
+        }
+        let output = String::from_utf8_lossy(&rig.exchange(b"")).into_owned();
+        assert_eq!(output.matches(&format!(":{VALUE_BYTES}")).count(), answered, "{output}");
+        // Those that had no time left have emptied their line, and come again.
+        if answered == 0 {
+            assert!(keys_read_by_scripts(&mut rig, &numbers, VALUE_BYTES)[0] <= 4);
+        }
+    }
+}
