@@ -527,3 +527,21 @@ fn a_stale_read_counts_as_a_use_however_long_nothing_was_written() {
     lone.catch_up();
     assert_eq!(lone.engine.status(ShardId(0)).map(|shard| shard.touches_sent), Some(1));
 }
+
+#[test]
+fn a_read_that_is_recalled_from_a_silent_sibling_counts_as_left_to_the_leader() {
+    let placement = Placement::new((1..=3).map(NodeId).collect(), SHARDS).expect("a layout");
+    let shard = (0..SHARDS).map(ShardId).find(|&shard| placement.core(shard, 2) == CoreIndex(1));
+    let (shard, node, core) = (shard.expect("one of the sibling"), NodeId(1), CoreIndex(0));
+    let mut engine = Core::new(CoreConfig { node, core, cores: 2, placement, ..config() });
+    let (mut batch, outputs) = (RequestBatch::default(), &mut Outputs::default());
+    let command = Command { key: b"k", operation: Operation::Get { peek: true } };
+    batch.push_read(shard, Token::default(), false, ReadFrom::Stale, &command);
+    engine.step(Now::default(), Input::Requests(&mut batch), outputs);
+    let is_left =
+        |engine: &Core| engine.admission.shares[usize::from(shard.0)].leaves_reads_until.0 > 0;
+    assert!(!is_left(&engine));
+    let later = Now { monotonic: engine.config.request_deadline, ..Now::default() };
+    engine.recall_unanswered(later, outputs);
+    assert!(is_left(&engine));
+}

@@ -103,3 +103,25 @@ impl Replica {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::arrears::ArrearsLimit;
+    use super::super::tests::{id, journal_in_memory, member, now, with_courier};
+
+    #[test]
+    fn ticks_do_not_pass_a_follower_by_that_counts_them_for_its_way() {
+        let mut replica = member();
+        for _ in 0..100 {
+            replica.raw.raft.become_follower(1, id(2).0);
+            replica.tick_arrears(ArrearsLimit::of(0, 1 << 20, 0, 1));
+            with_courier(|courier| {
+                replica.tick(now(), &[], courier);
+                replica.end_turn(now(), &mut journal_in_memory(), courier);
+            });
+        }
+        assert!(replica.is_calm());
+        replica.follower_reads.way.tick(true);
+        assert!(!replica.is_calm());
+    }
+}

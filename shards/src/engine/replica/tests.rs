@@ -49,7 +49,7 @@ pub(super) fn leader() -> Replica {
     replica
 }
 
-fn journal_in_memory() -> Journal {
+pub(super) fn journal_in_memory() -> Journal {
     Journal::new(&CoreConfig { durability: Durability::Memory, ..config() }, &Recovered::default())
 }
 
