@@ -14,10 +14,14 @@
 //! from one that has failed, for ten seconds.
 //!
 //! A fetch of the map blocks, so only a call that has met a failure or a redirect waits for one,
-//! a call that would have to connect, or the first behind a failed connection.
+//! a call that would have to connect, or the first behind a failed connection. It ends with the
+//! first server that is silent: the connections that stand may be all that the call needs.
 //!
-//! Commands of one batch for the same slot run in their order unless one is tried again.
-//! For that they share a connection: a slot that the batch writes is read from its leader.
+//! Commands of one batch for the same slot run in their order unless one is tried again, and those
+//! for the same key [in any case](order). For that they share a connection: a slot that the batch
+//! writes is read from its leader.
+
+mod order;
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, HashSet, VecDeque};
@@ -27,6 +31,7 @@ use std::time::{Duration, Instant};
 use mio::{Events, Poll, Token};
 use proto::slot::slot_of;
 
+use self::order::{Clearance, Order};
 use crate::access::Access;
 use crate::address::Address;
 use crate::channel::{Channel, ChannelError, Ticket};
@@ -34,7 +39,7 @@ use crate::cluster_map::ClusterMap;
 use crate::command::{Command, Reply, SetOptions, Value};
 use crate::error::{Class, Error};
 use crate::link::{Link, LinkState};
-use crate::map_source::{fetch_first_map, fetch_map};
+use crate::map_source::{MapPatience, fetch_first_map};
 use crate::picker::{Picker, ReadFrom};
 use crate::wire::{ASKING, Answer, Protocol, Redirect, RedirectScope};
 
@@ -124,6 +129,7 @@ pub struct Client {
     map_source: Option<Address>,
     /// How many more fetches begin there; then they begin at the next other host.
     map_repeats: u32,
+    map_patience: MapPatience,
     seed_turn: usize,
     picker: Picker,
     /// The servers that have failed within [`AVOIDANCE`] of the latest failure, and when.
@@ -148,6 +154,7 @@ struct Batch<'a> {
     jobs: Vec<Job<'a>>,
     /// The slots that any of the commands writes.
     written: HashSet<u16>,
+    order: Order,
     /// The jobs that need a server.
     ready: VecDeque<usize>,
     /// The jobs that wait for room on a link. A new map does not move them: they would overtake
@@ -198,6 +205,7 @@ impl Client {
             map_fetched_at: None,
             map_source: None,
             map_repeats: MAP_REPEATS_MAX,
+            map_patience: MapPatience::at_most(options.deadline / 2),
             seed_turn: 0,
             picker: Picker::new(options.read_from),
             failed_at: HashMap::new(),
@@ -315,6 +323,9 @@ impl Client {
 
     /// Runs a batch. The outcomes stand in the order of the commands; each is its own, and one
     /// that failed says nothing about the others.
+    ///
+    /// The commands for one key take effect in their order. One that is refused is therefore not
+    /// tried again if a later one for that key has run, or may have.
     pub fn pipeline(&mut self, commands: &[Command<'_>]) -> Vec<Result<Reply, Error>> {
         let mut batch = Batch::new(commands, Instant::now() + self.options.deadline);
         // What happened to the connections since the last call.
@@ -371,7 +382,8 @@ impl Client {
         let first = if self.map_repeats > 0 { former } else { next_host(&servers, former) };
         // A fetch begins after its turn.
         let mut turn = first + servers.len() - 1;
-        let fetched = fetch_map(&servers, &mut turn, access, *read_from, batch.deadline);
+        let fetched =
+            self.map_patience.fetch(&servers, &mut turn, access, *read_from, batch.deadline);
         self.map_source = servers.get(turn).cloned();
         self.map_repeats = match fetched {
             Ok(_) if source == Some(turn) => self.map_repeats.saturating_sub(1),
@@ -743,6 +755,11 @@ fn copy_of(error: &std::io::Error) -> std::io::Error {
     std::io::Error::new(error.kind(), error.to_string())
 }
 
+fn overtaken() -> Error {
+    let text = "redirected, while a later command for its key was not".into();
+    Error::Refused { class: Class::NotDone, text, transient: true }
+}
+
 fn mismatch(reply: &Reply) -> Error {
     Error::Protocol { reason: format!("an unfitting reply: {reply:?}"), class: Class::Unknown }
 }
@@ -798,6 +815,7 @@ impl<'a> Batch<'a> {
         Batch {
             jobs: commands.iter().map(job).collect(),
             written: writes.map(|command| slot_of(command.key())).collect(),
+            order: Order::of(commands),
             ready: (0..commands.len()).collect(),
             waiting: HashMap::new(),
             later: BinaryHeap::new(),
@@ -811,6 +829,8 @@ impl<'a> Batch<'a> {
         if let Some(job) = self.jobs.get_mut(index)
             && job.outcome.is_none()
         {
+            let may_have_run = !outcome.as_ref().is_err_and(|it| it.class() == Class::NotDone);
+            self.ready.extend(self.order.finished(index, may_have_run));
             job.outcome = Some(outcome);
             self.unfinished -= 1;
         }
@@ -825,6 +845,7 @@ impl<'a> Batch<'a> {
             job.latest = Some(error);
             self.later.push(Reverse((now + backoff, index)));
             self.needs_map = true;
+            self.ready.extend(self.order.returned(index));
         }
     }
 
@@ -834,6 +855,7 @@ impl<'a> Batch<'a> {
             job.redirect = Some(redirect);
             self.needs_map = true;
             self.ready.push_back(index);
+            self.ready.extend(self.order.returned(index));
         }
     }
 
@@ -853,6 +875,18 @@ impl<'a> Batch<'a> {
             && let Some(index) = self.waiting.get_mut(&token).and_then(VecDeque::pop_front)
         {
             let Some(job) = self.jobs.get_mut(index) else { continue };
+            match self.order.clear(index, token) {
+                Clearance::Sent(None) => {}
+                Clearance::Sent(Some(next)) => {
+                    self.waiting.entry(token).or_default().push_front(next);
+                }
+                Clearance::Held => continue,
+                Clearance::Overtaken => {
+                    let error = job.latest.take().unwrap_or_else(overtaken);
+                    self.finish(index, Err(error));
+                    continue;
+                }
+            }
             if job.redirect.take().is_some_and(|redirect| redirect.scope == RedirectScope::Ask) {
                 channel.push_aside(ASKING);
             }

@@ -64,6 +64,45 @@ pub(crate) fn fetch_first_map(
     }
 }
 
+/// How long a client that has a map, and commands to send, waits for a new one.
+///
+/// A fetch ends with the first server that is silent. The next gives twice the time, since it may
+/// be the way that is long; one that is done soon takes that back.
+#[derive(Debug)]
+pub(crate) struct MapPatience {
+    silence_max: Duration,
+    /// What that grows to at most.
+    bound: Duration,
+}
+
+impl MapPatience {
+    /// It waits for so long at most in one step, or for as long as any fetch does.
+    pub fn at_most(bound: Duration) -> Self {
+        MapPatience { silence_max: SILENCE_MAX, bound: bound.max(SILENCE_MAX) }
+    }
+
+    /// Like [`fetch_map`].
+    pub fn fetch(
+        &mut self,
+        servers: &[Address],
+        turn: &mut usize,
+        access: &Access,
+        read_from: ReadFrom,
+        deadline: Instant,
+    ) -> Result<ClusterMap, Error> {
+        let (began, silence_max) = (Instant::now(), self.silence_max);
+        let last_start = deadline.min(began + silence_max);
+        let patience = Patience { silence_max, last_start, ..Patience::until(deadline) };
+        let fetched = fetch_map_with(servers, turn, access, read_from, patience);
+        self.silence_max = match began.elapsed() {
+            took if fetched.is_ok() && took < SILENCE_MAX => SILENCE_MAX,
+            took if fetched.is_err() && took >= silence_max => self.bound.min(2 * silence_max),
+            _ => silence_max,
+        };
+        fetched
+    }
+}
+
 /// Whether a server will refuse again, which says more than another one's silence.
 fn is_lasting(error: &Error) -> bool {
     matches!(error, Error::NotAdmitted { .. } | Error::Refused { transient: false, .. })
@@ -79,7 +118,7 @@ fn fetch_map_with(
     let mut last = Error::Invalid("no server to ask for the cluster map".into());
     for _ in 0..servers.len() {
         // Before the turn goes on, or the next fetch would pass over a server that was not asked.
-        if patience.left().is_err() {
+        if (patience.clock)() >= patience.last_start {
             break;
         }
         *turn = (*turn + 1) % servers.len();
@@ -250,6 +289,8 @@ impl Write for Timed {
 #[derive(Clone, Copy)]
 struct Patience {
     deadline: Instant,
+    /// From when on no further server is asked.
+    last_start: Instant,
     silence_max: Duration,
     /// The system's clock, except in tests, where a long way must take no time.
     clock: fn() -> Instant,
@@ -257,7 +298,7 @@ struct Patience {
 
 impl Patience {
     fn until(deadline: Instant) -> Self {
-        Patience { deadline, silence_max: SILENCE_MAX, clock: Instant::now }
+        Patience { deadline, last_start: deadline, silence_max: SILENCE_MAX, clock: Instant::now }
     }
 
     /// The time that the next step may take.
@@ -278,6 +319,26 @@ mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
 
     use super::*;
+
+    #[test]
+    fn a_server_that_was_silent_is_given_more_time_until_a_fetch_is_done_soon() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let servers = [listener.local_addr().expect("an address").into()];
+        let mut patience = MapPatience::at_most(3 * SILENCE_MAX);
+        let mut fetch = || {
+            let (access, deadline) = (Access::default(), Instant::now() + 120 * SILENCE_MAX);
+            let map = patience.fetch(&servers, &mut 0, &access, ReadFrom::Leader, deadline);
+            (map.is_ok(), patience.silence_max)
+        };
+        assert_eq!([fetch(), fetch()], [2, 3].map(|times| (false, times * SILENCE_MAX)));
+        std::thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                let _ = stream.read_exact(&mut [0; CLUSTER_SLOTS.len()]);
+                let _ = stream.write_all(b"*1\r\n*3\r\n:0\r\n:1\r\n*2\r\n$1\r\nh\r\n:1\r\n");
+            }
+        });
+        assert!((0..20).any(|_| fetch() == (true, SILENCE_MAX)));
+    }
 
     #[test]
     fn a_distant_server_gives_its_map_however_long_the_steps_take_together() {

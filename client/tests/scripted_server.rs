@@ -7,7 +7,7 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Barrier, Mutex};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use client::{
@@ -604,33 +604,6 @@ fn a_fetch_that_runs_out_of_time_passes_over_no_server() {
 }
 
 #[test]
-fn a_write_that_is_answered_while_the_map_is_fetched_is_done() {
-    // Together they are silent for longer than the deadline.
-    let (_frozen, replicas): (Vec<_>, Vec<_>) = (0..8).map(|_| reserved()).unzip();
-    let (listener, leader) = reserved();
-    let servers = [vec![leader.clone()], replicas].concat();
-    let (fetches, fetching) = (AtomicUsize::new(0), Barrier::new(2));
-    let script = move |arguments: &[String]| match arguments[0].as_str() {
-        "CLUSTER" if fetches.fetch_add(1, Ordering::Relaxed) == 0 => {
-            slots(&Vec::from_iter(&servers))
-        }
-        "CLUSTER" => {
-            fetching.wait();
-            Act::Ignore
-        }
-        "SET" => {
-            fetching.wait();
-            ok()
-        }
-        _ => Act::Say("-TRYAGAIN electing\r\n".into()),
-    };
-    serve_on(listener, Arc::new(script));
-    let mut client = Client::connect(Options::new(vec![leader])).expect("a client");
-    let outcomes = client.pipeline(&[Command::Get { key: b"other" }, set(b"k")]);
-    assert!(matches!(outcomes[..], [Err(_), Ok(_)]), "{outcomes:?}");
-}
-
-#[test]
 fn the_server_that_gave_the_last_map_is_asked_first() {
     let asked = Arc::new(AtomicUsize::new(0));
     let asked_by = Arc::clone(&asked);
@@ -768,4 +741,86 @@ fn a_read_that_is_refused_tries_a_replica_that_has_failed_before() {
     let leader = lead(vec![replica], |_| Act::Say("-TRYAGAIN overloaded\r\n".into()));
     let options = Options { read_from: ReadFrom::Replica, ..Options::new(vec![leader]) };
     assert!(Client::connect(options).expect("a client").get(b"k").expect("a value").is_some());
+}
+
+#[test]
+fn a_refused_command_is_not_sent_again_behind_a_later_one_for_its_key_that_has_run() {
+    let seen = Arc::new(Mutex::new(Vec::new()));
+    let seen_by = Arc::clone(&seen);
+    let server = serve(move |arguments| {
+        let (mut seen, request) = (seen_by.lock().expect("a lock"), arguments.join(" "));
+        let is_first = !seen.contains(&request);
+        seen.push(request);
+        match arguments[0].as_str() {
+            "SET" if is_first => Act::Say("-TRYAGAIN overloaded\r\n".into()),
+            "SET" => ok(),
+            _ => Act::Say(":1\r\n".into()),
+        }
+    });
+    let batch = [set(b"k"), set(b"other"), Command::Delete { key: b"k" }];
+    let outcomes = direct(vec![server]).pipeline(&batch);
+    let classes = outcomes.iter().map(|outcome| outcome.as_ref().err().map(Error::class));
+    assert_eq!(Vec::from_iter(classes), [Some(Class::NotDone), None, None]);
+    assert_eq!(*seen.lock().expect("a lock"), ["SET k v", "SET other v", "DEL k", "SET other v"]);
+}
+
+#[test]
+fn commands_for_a_key_run_in_their_order_however_they_are_refused_and_redirected() {
+    const KEYS: [&[u8]; 3] = [b"a", b"b", b"c"];
+    for (seed, in_flight_max) in (0..9_u64).zip([1, 3, 256].into_iter().cycle()) {
+        let ran = Arc::new(Mutex::new((seed, Vec::new())));
+        let (listeners, servers): (Vec<_>, Vec<_>) = (0..2).map(|_| reserved()).unzip();
+        for (listener, other) in listeners.into_iter().zip(servers.iter().rev().cloned()) {
+            let ran = Arc::clone(&ran);
+            let script = move |arguments: &[String]| {
+                let (random, ran) = &mut *ran.lock().expect("a lock");
+                *random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+                match *random >> 61 {
+                    _ if is(arguments, "CLUSTER") => slots(&[&other]),
+                    0 => Act::Say("-TRYAGAIN overloaded\r\n".into()),
+                    1 => Act::Say(format!("-MOVED 0 {other}\r\n")),
+                    _ => {
+                        ran.push(arguments[2].parse::<usize>().expect("a number"));
+                        Act::Say(":1\r\n".into())
+                    }
+                }
+            };
+            serve_on(listener, Arc::new(script));
+        }
+        let deadline = Duration::from_secs(60);
+        let options = Options { deadline, in_flight_max, ..Options::new(servers) };
+        let increment =
+            |place: usize| Command::Increment { key: KEYS[place % 3], delta: place as i64 };
+        let batch = Vec::from_iter((0..60).map(increment));
+        let outcomes = Client::connect(options).expect("a client").pipeline(&batch);
+        let ran = &ran.lock().expect("a lock").1;
+        for key in 0..KEYS.len() {
+            let done = (key..batch.len()).step_by(3).filter(|&place| outcomes[place].is_ok());
+            let ran = Vec::from_iter(ran.iter().copied().filter(|place| place % 3 == key));
+            assert_eq!(ran, Vec::from_iter(done), "seed {seed}");
+            assert_eq!(ran.last(), Some(&(57 + key)), "seed {seed}: nothing is behind the last");
+        }
+        // What has not been sent overtakes nothing.
+        assert!(in_flight_max > 1 || ran.len() == batch.len(), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_refused_command_is_sent_again_although_nobody_gives_a_map() {
+    // Together they are silent for longer than the deadline.
+    let (_frozen, replicas): (Vec<_>, Vec<_>) = (0..30).map(|_| reserved()).unzip();
+    let (listener, leader) = reserved();
+    let servers = [vec![leader.clone()], replicas].concat();
+    let fetches = AtomicUsize::new(0);
+    let script = move |arguments: &[String]| match arguments[0].as_str() {
+        "CLUSTER" if fetches.fetch_add(1, Ordering::Relaxed) == 0 => {
+            slots(&Vec::from_iter(&servers))
+        }
+        "CLUSTER" => Act::Ignore,
+        _ if fetches.load(Ordering::Relaxed) < 2 => Act::Say("-TRYAGAIN overloaded\r\n".into()),
+        _ => ok(),
+    };
+    serve_on(listener, Arc::new(script));
+    let options = Options { deadline: Duration::from_secs(10), ..Options::new(vec![leader]) };
+    Client::connect(options).expect("a client").set(b"k", b"v").expect("done behind the fetch");
 }

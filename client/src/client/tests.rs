@@ -94,6 +94,24 @@ fn a_server_that_cannot_be_reached_is_left_also_where_nothing_was_sent_to_it() {
 }
 
 #[test]
+fn a_write_that_is_answered_while_a_fetch_of_the_map_takes_all_the_time_is_done() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let mut client = direct(listener.local_addr().expect("an address").port());
+    client.look_up = |address| Ok(vec![([127, 0, 0, 1], address.port).into()]);
+    let (start, hour) = (Instant::now(), Duration::from_secs(3600));
+    let mut batch = Batch::new(&[Command::Delete { key: b"k" }], start + hour);
+    client.route(&mut batch, start);
+    let (mut stream, _) = listener.accept().expect("a connection");
+    client.dispatch(&mut batch, start);
+    stream.write_all(b":1\r\n").expect("sent");
+    while !client.events.iter().any(|event| event.is_readable()) {
+        client.poll.poll(&mut client.events, None).expect("an event");
+    }
+    client.give_up(&mut batch, start + hour);
+    assert!(matches!(batch.outcomes()[..], [Ok(Reply::Existed(true))]));
+}
+
+#[test]
 fn a_part_of_a_long_value_is_no_silence() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let mut client = direct(listener.local_addr().expect("an address").port());
