@@ -40,6 +40,8 @@ use crate::waiting::{Counted, RENEWAL};
 const KEYS_MAX: usize = 1_024;
 /// and their bytes. Each of them is named to another core every second.
 pub(crate) const KEYS_BYTES_MAX: usize = 1 << 20;
+/// See [`Age`]: many times what a look takes, and less than an election.
+const YOUTH: Duration = Duration::from_millis(100);
 
 /// What the client gets besides the name of the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,6 +110,31 @@ impl Patience {
     }
 }
 
+/// Whether a command that may wait has been under way for so long that its client may have left,
+/// as where its first look has waited for an election. Before that, one who has closed his sending
+/// side has only sent all that he wants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Age {
+    /// It will have been by then.
+    YoungUntil(Nanos),
+    /// It has.
+    Old,
+}
+
+impl Age {
+    /// That of one which begins now.
+    pub fn new(now: Nanos) -> Age {
+        Age::YoungUntil(Nanos(now.0 + YOUTH.as_nanos() as u64))
+    }
+
+    /// Learns what time it is.
+    pub fn pass_time(&mut self, now: Nanos) {
+        if matches!(*self, Age::YoungUntil(until) if until <= now) {
+            *self = Age::Old;
+        }
+    }
+}
+
 /// A command under way that takes something. See the module's description.
 #[derive(Debug)]
 struct Taker {
@@ -134,8 +161,11 @@ struct Taker {
     /// The key that it was last offered. It is not in that line any more.
     offered: Option<usize>,
     counted: Option<Counted>,
-    /// Whether it is that of a worker, whose last one has waited.
-    is_awaited: bool,
+    age: Age,
+    /// The first key that could not be read in this look, and why.
+    unread: Option<(usize, Status)>,
+    /// Whether it has tried to take from such a key behind the look before.
+    has_guessed: bool,
 }
 
 impl Errand for Taker {
@@ -206,24 +236,7 @@ impl Errand for Taker {
     ) {
         match self.phase {
             Phase::Looking(unanswered, first) => {
-                let place = reply.token.part as usize;
-                let Some((_, shard)) = self.keys.get(place) else { return };
-                replies.settle(*shard, false);
-                let has_something = !matches!(reply.status, Status::NotFound);
-                let first = first.into_iter().chain(has_something.then_some(place)).min();
-                if self.is_in_doubt && reply.status.class() == Class::NotDone {
-                    self.failure = Some(reply.status);
-                }
-                if let Some(status) = self.failure.filter(|_| unanswered == 1) {
-                    let text = errors::of_status(status).as_bytes();
-                    return self.finish(replies, buffers, |out| encode::error(out, text));
-                }
-                self.phase = match first {
-                    _ if unanswered > 1 => Phase::Looking(unanswered - 1, first),
-                    // If it could not be read, taking from it says why.
-                    Some(first) => Phase::Found(first),
-                    None => return self.wait(replies, buffers),
-                };
+                self.take_seen((unanswered, first), reply, replies, buffers);
             }
             Phase::Taking(place) => self.take_taken(place, reply, value, replies, buffers),
             _ => {}
@@ -232,6 +245,7 @@ impl Errand for Taker {
 
     fn pass_time(&mut self, now: Nanos) {
         self.is_time |= now >= self.renewal || self.is_over(now);
+        self.age.pass_time(now);
     }
 
     fn patience(&self, now: Nanos) -> Option<Duration> {
@@ -245,9 +259,10 @@ impl Errand for Taker {
         // there. Where the node stops, the input ends by our own doing.
         !self.is_ending
             && match self.phase {
-                // A worker's first look may have waited for an election.
-                Phase::Found(_) => self.counted.is_some() || self.is_awaited,
-                Phase::Unseen(_) => self.counted.is_some(),
+                Phase::Found(_) | Phase::Unseen(_) => {
+                    self.counted.is_some()
+                        || (self.age == Age::Old && self.patience != Patience::None)
+                }
                 phase => phase == Phase::Waiting,
             }
     }
@@ -286,6 +301,44 @@ impl Taker {
         }
         connection.replies.set_read_from(former);
         self.phase = Phase::Looking(self.keys.len() - from, None);
+    }
+
+    /// Takes what a key has said of itself, where so many had not, and `first` has something.
+    fn take_seen(
+        &mut self,
+        (unanswered, first): (usize, Option<usize>),
+        reply: &Reply,
+        replies: &mut ReplyQueue,
+        buffers: &mut BufferPool,
+    ) {
+        let place = reply.token.part as usize;
+        let Some((_, shard)) = self.keys.get(place) else { return };
+        replies.settle(*shard, false);
+        let has_something = !matches!(reply.status, Status::NotFound);
+        let first = first.into_iter().chain(has_something.then_some(place)).min();
+        if reply.status.class() == Class::NotDone {
+            self.failure = self.is_in_doubt.then_some(reply.status);
+            if first == Some(place) {
+                self.unread = Some((place, reply.status));
+            }
+        }
+        if unanswered > 1 {
+            self.phase = Phase::Looking(unanswered - 1, first);
+            return;
+        }
+        // If it could not be read, taking from it says why, or succeeds. But where reads keep being
+        // refused, each key would cost a write and another look at all behind it.
+        let unread = self.unread.take().filter(|&(place, _)| Some(place) == first);
+        let has_guessed = std::mem::replace(&mut self.has_guessed, unread.is_some());
+        let failure = self.failure.or(unread.filter(|_| has_guessed).map(|(_, status)| status));
+        match (failure, first) {
+            (Some(status), _) => {
+                let text = errors::of_status(status).as_bytes();
+                self.finish(replies, buffers, |out| encode::error(out, text));
+            }
+            (None, Some(first)) => self.phase = Phase::Found(first),
+            (None, None) => self.wait(replies, buffers),
+        }
     }
 
     fn take_from(
@@ -634,7 +687,9 @@ impl Execution<'_, '_> {
             failure: None,
             offered: None,
             counted: None,
-            is_awaited: self.connection.has_waited && patience != Patience::None,
+            age: Age::new(self.context.now.monotonic),
+            unread: None,
+            has_guessed: false,
         }));
     }
 

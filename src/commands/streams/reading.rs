@@ -28,7 +28,7 @@ use super::{INVALID_ID, StreamForm, call, is, names, parse_id};
 use crate::commands::collections::Form;
 use crate::commands::render::Shape;
 use crate::commands::table::CommandSpec;
-use crate::commands::taking::{KEYS_BYTES_MAX, Patience};
+use crate::commands::taking::{Age, KEYS_BYTES_MAX, Patience};
 use crate::commands::{Execution, errors};
 use crate::session::Connection;
 use crate::session::context::{BufferPool, SessionContext};
@@ -165,6 +165,7 @@ struct Reader {
     /// Whether its core may be cut off from a stream, and would hear of no next leader.
     is_in_doubt: bool,
     counted: Option<Counted>,
+    age: Age,
 }
 
 impl Errand for Reader {
@@ -261,6 +262,7 @@ impl Errand for Reader {
 
     fn pass_time(&mut self, now: Nanos) {
         self.is_time |= now >= self.renewal || self.patience.is_over(now);
+        self.age.pass_time(now);
     }
 
     fn patience(&self, now: Nanos) -> Option<Duration> {
@@ -271,7 +273,8 @@ impl Errand for Reader {
 
     fn needs_client(&self) -> bool {
         // What is delivered to a consumer that is gone would stay pending.
-        self.patience != Patience::None && !self.is_ending && self.is_resting()
+        let is_late = self.age == Age::Old && self.phase == Phase::Begun && self.passed == 0;
+        self.patience != Patience::None && !self.is_ending && (self.is_resting() || is_late)
     }
 
     fn offer(&mut self, part: u32) -> bool {
@@ -657,6 +660,7 @@ fn begin(
         is_ending: false,
         is_in_doubt: false,
         counted: None,
+        age: Age::new(execution.context.now.monotonic),
     }));
 }
 

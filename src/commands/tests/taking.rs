@@ -192,15 +192,41 @@ fn nothing_is_taken_behind_a_partition_for_a_client_that_has_gone_meanwhile() {
 }
 
 #[test]
-fn nothing_is_taken_for_a_worker_that_has_gone_during_its_first_look() {
-    for (command, needs_client) in [("BRPOP a 2\r\n", true), ("LMPOP 1 a LEFT\r\n", false)] {
-        let mut rig = Rig::new(PortKind::AnyCore);
-        dialogue(&mut rig, &[("BRPOP a 1", "*-1"), ("RPUSH a job", ":1")]);
-        rig.feed(command.as_bytes());
-        rig.answer();
-        assert_eq!(rig.session.needs_client(), needs_client, "{command}");
-        assert!(text(&rig.exchange(b"")).ends_with("job\r\n"));
+fn nothing_is_taken_for_a_client_that_has_gone_during_a_slow_first_look() {
+    for (command, may_wait) in [
+        ("BRPOP a b 2", true),
+        ("LMPOP 2 a b LEFT", false),
+        ("XREADGROUP GROUP g c BLOCK 2000 STREAMS s t > >", true),
+        ("XREADGROUP GROUP g c STREAMS s t > >", false),
+    ] {
+        for (look_ms, is_slow) in [(10, false), (500, true)] {
+            let mut rig = Rig::with_store();
+            for stream in ["s", "t"] {
+                rig.command(&format!("XGROUP CREATE {stream} g 0 MKSTREAM"));
+            }
+            dialogue(&mut rig, &[("RPUSH a job", ":1"), ("XADD s 1-1 a job", "$3 1-1")]);
+            rig.feed(format!("{command}\r\n").as_bytes());
+            rig.answer();
+            rig.now.monotonic.0 += look_ms * 1_000_000;
+            rig.session.pass_time(rig.now.monotonic);
+            assert_eq!(rig.session.needs_client(), may_wait && is_slow, "{command}");
+            assert!(text(&rig.exchange(b"")).ends_with("job\r\n"));
+        }
     }
+}
+
+#[test]
+fn where_reads_keep_being_refused_one_write_is_tried_and_not_one_for_each_key() {
+    let mut rig = Rig::new(PortKind::AnyCore);
+    rig.feed(b"BLPOP a b c d e f 0\r\n");
+    let mut writes = 0;
+    while let Some(request) = rig.requests.requests().first() {
+        writes += usize::from(!request.is_read);
+        rig.fail_with(request.is_read.then_some(Status::Overloaded));
+        rig.answer();
+        rig.feed(b"");
+    }
+    assert_eq!((writes, text(&rig.output()).starts_with("-TRYAGAIN")), (1, true));
 }
 
 #[test]
