@@ -273,7 +273,10 @@ impl Store {
             Operation::Set { value, flags, condition, expiry, return_old } => {
                 let old = old_value(return_old);
                 match self.set_refusal(target, value.len(), condition) {
-                    Some(status) => self.refuse(target, status, old),
+                    Some(status) => {
+                        self.note_use(target);
+                        self.refuse(target, status, old)
+                    }
                     None => self.set(target, Incoming::Bytes(value), flags, expiry, old),
                 }
             }
@@ -368,6 +371,21 @@ impl Store {
         let Some(entry) = target.found else { return Effect::bare(status) };
         let value = if old == OldValue::Keep { Source::Entry(entry) } else { Source::None };
         Effect { status, value, number: 0, ..self.describe(entry) }
+    }
+
+    /// A write has found its key as it should be, or taken: that is a use, as it is in Redis. It
+    /// leaves a touch as a read does, so that entries mean the same to replicas of earlier builds.
+    #[inline(never)]
+    pub(super) fn note_use(&mut self, target: Target<'_>) {
+        if let Some(entry) = target.found {
+            self.leave_touch(target.hash, entry, self.stamp);
+        }
+    }
+
+    /// The outcome of a change that leaves a collection as it is.
+    pub(super) fn keep_as_it_is(&mut self, target: Target<'_>, entry: Address) -> Effect {
+        self.note_use(target);
+        self.describe(entry)
     }
 
     /// The outcome that describes an entry: `number` is the value's length.

@@ -37,6 +37,8 @@ pub(crate) const DELIVERED_MAX: usize = 1_024;
 const NAME_BYTES_MAX: usize = 1_024;
 /// Pending entries that are looked at for each that is wanted of a claim.
 const LOOKED_AT: usize = 10;
+/// Each counts as so many bytes of work, since its entry is looked for.
+const LOOK_BYTES: u64 = 512;
 /// A number of entries that is not known.
 const UNKNOWN: i64 = -1;
 
@@ -691,6 +693,7 @@ impl Segmented {
             left -= usize::from(record.is_none() || is_old);
             true
         });
+        self.passed_bytes += (count * LOOKED_AT - looks) as u64 * LOOK_BYTES;
         let mut changes: Changes = gone.iter().map(|id| (group.pending_name(*id), None)).collect();
         if !claimed.is_empty() {
             let consumer = self.take_in(now, group, element(call, 1));

@@ -139,7 +139,8 @@ impl Segmented {
         }
     }
 
-    /// Bytes that changes have passed by so far, to find their places: of a list, or of long names.
+    /// Bytes that changes have passed by so far, to find their places: of a list, of what is
+    /// pending, or of long names.
     pub fn passed_bytes(&self) -> u64 {
         self.passed_bytes + self.by_name().hashed_bytes()
     }

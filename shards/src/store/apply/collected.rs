@@ -77,7 +77,7 @@ impl Store {
     ) -> Effect {
         match (becomes, target.found) {
             (Becomes::Same, None) | (Becomes::Gone, None) => Effect::bare(Status::Ok),
-            (Becomes::Same, Some(entry)) => self.describe(entry),
+            (Becomes::Same, Some(entry)) => self.keep_as_it_is(target, entry),
             (Becomes::Gone, Some(entry)) => self.part_with(entry, OldValue::Drop),
             (Becomes::New, _) if self.is_too_large(target.key, value.len()) => {
                 self.refuse(target, Status::TooLarge, OldValue::Drop)

@@ -61,7 +61,7 @@ impl Store {
         let bytes = collection.accounted_bytes();
         let deadline = self.deadline_of(target);
         let effect = match (changed.becomes, target.found) {
-            (Becomes::Same, Some(entry)) => self.describe(entry),
+            (Becomes::Same, Some(entry)) => self.keep_as_it_is(target, entry),
             (Becomes::Gone, Some(entry)) => self.part_with(entry, OldValue::Drop),
             (Becomes::Same | Becomes::Gone, None) => Effect::bare(Status::Ok),
             (Becomes::New, _) if bytes > self.collection_bytes_max(target.key) => {
@@ -95,7 +95,9 @@ impl Store {
         };
         let (before, writes) = (collection.accounted_bytes(), collection.writes());
         let passed = collection.passed_bytes();
-        let is_ledger_searched = call.kind == Kind::Stream && call.is_search();
+        // One that claims what is next passes by few, and counts them.
+        let is_ledger_searched =
+            call.kind == Kind::Stream && call.is_search() && call.action != Action::ClaimNext;
         let searched = if is_ledger_searched { collection.searched_bytes() } else { 0 };
         let growth_max = growth_max(call, collection.len());
         // Entries leave some room, so that a full stream can be read and acknowledged.
@@ -124,7 +126,7 @@ impl Store {
             }
         };
         let effect = match changed.becomes {
-            Becomes::Same => self.describe(entry),
+            Becomes::Same => self.keep_as_it_is(target, entry),
             Becomes::Gone => self.part_with(entry, OldValue::Drop),
             Becomes::New => self.refer(target, call.kind, reference, self.entries.deadline(entry)),
         };

@@ -203,3 +203,28 @@ fn replicas_agree_on_streams_also_one_that_began_with_a_snapshot() {
         );
     }
 }
+
+#[test]
+fn a_claim_of_what_is_next_counts_for_what_it_looks_at_and_not_for_all_that_is_pending() {
+    let mut bench = Bench::new(64 << 20);
+    let mut work_of = |call: Vec<u8>| {
+        let before = bench.store.handled_bytes();
+        let outcome = bench.apply_unchecked("stream", Operation::Change { call: &call });
+        assert_eq!(outcome.status, Status::Ok);
+        bench.store.handled_bytes() - before
+    };
+    let first = StreamId::MIN.to_bytes();
+    for number in 0..20_000 {
+        work_of(call(of(Action::Append), &[b"", b"", b"field", b"value"]));
+        if number == 0 {
+            work_of(call(of(Action::AddGroup), &[b"group", &first, b""]));
+        } else if number % 1_000 == 999 {
+            work_of(call(of(Action::Deliver), &[b"group", b"me"]));
+        }
+    }
+    let [few, many] = [10, 1_000].map(|count| {
+        let claim = Call { numbers: [60_000, count], ..of(Action::ClaimNext) };
+        work_of(call(claim, &[b"group", b"you", &first]))
+    });
+    assert!(few < 100_000 && many > 1_000_000, "{few}, {many}");
+}

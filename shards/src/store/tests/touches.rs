@@ -2,6 +2,7 @@
 
 use super::cost;
 use super::{Bench, settings};
+use crate::collections::{Action, Call, Kind, PACKED_BYTES_MAX, push_element};
 use crate::command::{Command, Expiry, Operation, SetCondition};
 use crate::ids::{Millis, Version};
 use crate::store::{Store, TOUCH_BYTES};
@@ -77,6 +78,37 @@ fn a_touched_key_outlives_one_that_was_written_later() {
     bench.store.apply_touches(&touches);
     bench.apply("d", set(b"1"));
     assert_eq!(bench.order(), ["d", "a", "c"]);
+}
+
+#[test]
+fn a_write_that_finds_nothing_to_change_leaves_a_touch() {
+    let add = |member: &[u8], times| {
+        let mut call = Vec::new();
+        Call { options: Action::MAY_BE_LONG, ..Call::new(Kind::Set, Action::Put) }
+            .encode(&mut call);
+        (0..times).for_each(|_| push_element(&mut call, member));
+        call
+    };
+    let (short, often, long) =
+        (add(b"1", 1), add(b"1", PACKED_BYTES_MAX), add(&[b'1'; 2 * PACKED_BYTES_MAX], 1));
+    let [short, often, long] = [&short, &often, &long].map(|call| Operation::Change { call });
+    let (condition, expiry) = (SetCondition::IfAbsent, Expiry::Never);
+    let lock = Operation::Set { value: b"1", flags: 0, condition, expiry, return_old: false };
+    for (first, again) in [(short, short), (short, often), (long, long), (lock, lock)] {
+        let mut bench = Bench::new(1 << 20);
+        bench.at(1_000);
+        bench.apply("used", first);
+        bench.apply("used", again);
+        assert_eq!(taken(&mut bench), [], "it is fresh");
+        bench.apply("unused", set(b"1"));
+        bench.at(1_000 + INTERVAL);
+        bench.at(1_001 + 2 * INTERVAL);
+        bench.apply("used", again);
+        assert_eq!(bench.order(), ["unused", "used"], "as in earlier builds");
+        let touches = taken(&mut bench);
+        bench.store.apply_touches(&touches);
+        assert_eq!(bench.order(), ["used", "unused"]);
+    }
 }
 
 #[test]
