@@ -52,7 +52,7 @@ impl World {
             log: LogIdentity { cluster: 7, node, layout, core },
             segment_bytes: options.disk.segment_bytes,
             tick: Nanos(TICK_NS),
-            election_ticks: 6,
+            election_ticks: options.election_ticks,
             request_deadline: Nanos(options.request_deadline),
             touch_interval: options.touch_interval,
             stub_bytes_min: options.stub_bytes_min,

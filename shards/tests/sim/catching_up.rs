@@ -205,7 +205,8 @@ fn entries_that_wait_for_those_of_other_shards_on_a_narrow_link_are_not_sent_aga
             let lasts =
                 world.network.links[&(from, at(3))].last_arrival[1].saturating_sub(world.now);
             let bytes = (lasts * LINK_BYTES_PER_SECOND / SECOND).saturating_sub(SOCKET_BYTES);
-            world.mail(from, None, Mail::BulkWaits(at(3), bytes as usize));
+            let told = Mail::BulkWaits { to: at(3), bytes: bytes as usize, carried_bytes: 0 };
+            world.mail(from, None, told);
             busy_seconds += u64::from(lasts > 0);
         }
     }

@@ -20,6 +20,8 @@ pub enum Fault {
     Partition,
     /// A link is reset.
     Cut,
+    /// The bulk lanes to or from a node carry little for a while.
+    Narrow,
     /// A node loses its memory.
     Crash,
     /// A node stops for a while.
@@ -45,9 +47,10 @@ pub enum Fault {
     Flip,
 }
 
-const FAULTS: [Fault; 12] = [
+const FAULTS: [Fault; 13] = [
     Fault::Partition,
     Fault::Cut,
+    Fault::Narrow,
     Fault::Crash,
     Fault::Pause,
     Fault::Stall,
@@ -66,6 +69,7 @@ impl World {
         match fault {
             Fault::Partition => faults.partition_every,
             Fault::Cut => faults.cut_every,
+            Fault::Narrow => faults.narrow_every,
             Fault::Crash => faults.crash_every,
             Fault::Pause => faults.pause_every,
             Fault::Stall => faults.stall_every,
@@ -107,6 +111,7 @@ impl World {
         match fault {
             Fault::Partition => self.partition(),
             Fault::Cut => self.cut_some_link(),
+            Fault::Narrow => self.narrow_some_lanes(),
             Fault::Crash => self.crash_some_node(),
             Fault::Pause => self.pause_some_node(),
             Fault::Stall => self.stall_some_core(),
@@ -123,7 +128,8 @@ impl World {
         self.plan(fault);
     }
 
-    fn some_node(&mut self) -> NodeId {
+    /// Any node.
+    pub fn some_node(&mut self) -> NodeId {
         *self.chaos.pick(self.placement.nodes())
     }
 

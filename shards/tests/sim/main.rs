@@ -28,6 +28,7 @@ mod installation;
 mod laggards;
 mod lanes;
 mod leases;
+mod narrow_lanes;
 mod network;
 mod options;
 mod overload;

@@ -17,6 +17,7 @@ use shards::contract::Lane;
 use shards::engine::frames::{Message, Messages};
 use shards::ids::{Address, NodeId};
 
+use crate::narrow_lanes::Queue;
 use crate::options::{Faults, MILLI, Options, SECOND};
 use crate::random::Random;
 
@@ -53,6 +54,8 @@ pub struct Link {
     pub held: VecDeque<Flight>,
     /// When the last frame of each lane arrives.
     pub last_arrival: [u64; 2],
+    /// What waits at the sender for the bulk lane.
+    pub queue: Queue,
 }
 
 /// All links, and who is cut off from whom.
@@ -71,6 +74,8 @@ pub struct Network {
     pub bytes_per_second: Option<u64>,
     /// The same for the links to some nodes, which carry less.
     pub slow_nodes: BTreeMap<NodeId, u64>,
+    /// Until when the bulk lanes from one node to another are [narrow](crate::narrow_lanes).
+    pub narrow_until: BTreeMap<(NodeId, NodeId), u64>,
     /// Raft messages lost, doubled and delayed.
     pub mischiefs: u64,
 }
@@ -88,12 +93,14 @@ impl Network {
             faults: options.faults.clone(),
             bytes_per_second: None,
             slow_nodes: BTreeMap::new(),
+            narrow_until: BTreeMap::new(),
             mischiefs: 0,
         }
     }
 
-    /// Ends the mischief with single messages.
+    /// Ends the mischief with single messages, and makes all lanes wide.
     pub fn calm(&mut self) {
+        self.narrow_until.clear();
         self.faults.raft_drop = 0;
         self.faults.raft_duplicate = 0;
         self.faults.raft_delay = 0;

@@ -46,6 +46,14 @@ pub struct Faults {
     pub detection_max: u64,
     /// Links that are reset.
     pub cut_every: u64,
+    /// Bulk lanes that become narrow.
+    pub narrow_every: u64,
+    /// How long they stay so.
+    pub narrow_lasts: u64,
+    /// What they carry meanwhile.
+    pub narrow_bytes_per_second: u64,
+    /// As how many bytes their senders are told of each that waits.
+    pub backlog_scale: u64,
     /// Nodes that lose their memory.
     pub crash_every: u64,
     /// How long such a node stays away.
@@ -149,6 +157,8 @@ pub struct Options {
     pub window_bytes_min: usize,
     /// Bytes that a core may always have to apply.
     pub arrears_bytes_min: usize,
+    /// Ticks without a leader after which a follower campaigns, at least.
+    pub election_ticks: u32,
     /// Ticks in a row that may pass a calm follower by.
     pub calm_ticks_max: u32,
     /// For how long a core may keep requests waiting and go on leading.
@@ -259,6 +269,7 @@ impl Options {
             value_bytes_max: 1 << 16,
             window_bytes_min: *Random::stream(seed, "windows").pick(&[1, 32 << 10, 1 << 20]),
             arrears_bytes_min: ARREARS_BYTES_MIN,
+            election_ticks: 6,
             calm_ticks_max: CALM_TICKS_MAX,
             leader_delay_max: LEADER_DELAY_MAX.0,
             faults_last,

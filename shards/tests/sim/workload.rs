@@ -557,6 +557,10 @@ impl World {
             (None, Some(commands)) => {
                 (transactions::operation(record, commands), Asked::Transaction)
             }
+            // As sessions ask most reads. No value here is too long to come whole.
+            (None, None) if input == Input::Get && !record.is_multiple_of(4) => {
+                (Operation::GetStart { halvings: 0, peek: false }, Asked::Whole)
+            }
             (None, None) => (operation_of(&input), Asked::Whole),
         };
         let Workload { clients, records, replica_reads, claims, .. } = &mut self.workload;

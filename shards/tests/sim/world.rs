@@ -46,7 +46,7 @@ pub enum Mail {
     /// See [`Input::LinkDown`].
     LinkDown(Address),
     /// See [`Input::BulkWaits`].
-    BulkWaits(Address, usize),
+    BulkWaits { to: Address, bytes: usize, carried_bytes: u64 },
     /// The end of a disk operation.
     Disk(u64, Result<(), DiskError>),
     /// See [`Input::DiskRoom`].
@@ -66,6 +66,8 @@ pub enum Event {
     Turn(Address, u64),
     /// A frame arrives.
     Arrival(Flight),
+    /// A narrow lane lets go of frames, if it is still the same connection.
+    Carry(Ends, u64),
     /// A disk operation ends.
     Disk(Address, u64, u64),
     /// A link blocked for this long is given up, if it is still the same connection.
@@ -296,6 +298,7 @@ impl World {
         match event {
             Event::Turn(at, life) => self.turn(at, life),
             Event::Arrival(flight) => self.arrive(flight),
+            Event::Carry(ends, connection) => self.carry(ends, connection),
             Event::Disk(at, life, id) => self.end_write(at, life, id),
             Event::GiveUp(ends, connection) => self.give_up(ends, connection),
             Event::NoticeLoss(ends) => self.notice_loss(ends),
@@ -418,8 +421,8 @@ impl World {
                 Mail::Frame(from, bytes) => Input::Frame { from: *from, bytes },
                 Mail::LinkUp(to, cores) => Input::LinkUp { to: *to, cores: *cores },
                 Mail::LinkDown(to) => Input::LinkDown { to: *to },
-                Mail::BulkWaits(to, bytes) => {
-                    Input::BulkWaits { to: *to, bytes: *bytes, carried_bytes: 0 }
+                &mut Mail::BulkWaits { to, bytes, carried_bytes } => {
+                    Input::BulkWaits { to, bytes, carried_bytes }
                 }
                 Mail::Disk(id, result) => Input::Disk { id: *id, result: result.clone() },
                 Mail::DiskRoom(bytes) => Input::DiskRoom(*bytes),
@@ -515,9 +518,7 @@ impl World {
                 receiver_life: self.process(to.node).life,
                 bytes,
             };
-            for (at, flight) in self.network.send(self.now, lane, flight) {
-                self.schedule(at, Event::Arrival(flight));
-            }
+            self.send(lane, flight);
         }
     }
 
