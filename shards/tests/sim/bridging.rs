@@ -15,13 +15,17 @@ fn term(stage: &Stage) -> Term {
 /// Node 1 leads, and is cut off from node 2 for so long.
 fn cut(options: Options, lasts: u64) -> Stage {
     let mut stage = Stage::settled(options).expect("settled");
+    cut_apart(&mut stage);
+    stage.pass(lasts).expect("no violation");
+    stage
+}
+
+fn cut_apart(stage: &mut Stage) {
     stage.block(&[1], &[2]);
     stage.block(&[2], &[1]);
     for ends in [(at(1), at(2)), (at(2), at(1))] {
         stage.world.cut(ends, true, 0);
     }
-    stage.pass(lasts).expect("no violation");
-    stage
 }
 
 #[test]
@@ -89,4 +93,20 @@ fn a_link_to_a_node_that_stands_still_keeps_no_shard_from_its_preferred_leader()
     assert!(stage.leads(3));
     stage.world.freeze(at(2), 60 * SECOND);
     assert_eq!(stage.pass_until(5 * SECOND, |stage| stage.leads(1)), Ok(true));
+}
+
+#[test]
+fn a_shard_that_has_returned_stays_however_long_elections_take() {
+    for election_ticks in [6, 40, 100] {
+        let mut stage = Stage::new(Options { election_ticks, ..quiet() });
+        assert_eq!(stage.pass_until(20 * SECOND, |stage| stage.leads(1)), Ok(true));
+        stage.pass(SECOND).expect("no violation");
+        cut_apart(&mut stage);
+        assert_eq!(stage.pass_until(20 * SECOND, |stage| stage.leads(3)), Ok(true));
+        stage.world.freeze(at(2), 600 * SECOND);
+        stage.pass(40 * SECOND).expect("no violation");
+        let before = term(&stage);
+        stage.pass(40 * SECOND).expect("no violation");
+        assert_eq!((term(&stage), stage.leads(1)), (before, true), "{election_ticks} ticks");
+    }
 }

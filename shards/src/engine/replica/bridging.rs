@@ -63,6 +63,12 @@ impl Replica {
         Reach::of(self.nodes.iter().map(|&node| outbox.reaches(outbox.home(self.shard, node))))
     }
 
+    /// Ticks of silence after which a member is not taken to be there. Leaders go by the same as
+    /// followers, or a shard would be handed back for a silence that is not yet told.
+    fn absent_ticks(&self) -> u32 {
+        ABSENT_TICKS_MIN.max((ASKING_TIMEOUTS * self.election_ticks) as u32)
+    }
+
     /// Adds its links to a message which is about to leave, if that has a place for them and
     /// something is amiss.
     #[inline]
@@ -71,7 +77,7 @@ impl Replica {
             return;
         }
         let reach = self.reach(outbox);
-        let lately = ABSENT_TICKS_MIN.max((ASKING_TIMEOUTS * self.election_ticks) as u32);
+        let lately = self.absent_ticks();
         let leader = ReplicaId(message.to).node();
         let is_asked = (self.nodes.iter().zip(&self.silent_ticks))
             .any(|(&node, &ticks)| node != leader && node != self.me.node() && ticks < lately);
@@ -95,7 +101,7 @@ impl Replica {
     /// that stands still keeps the links that it had, and makes no new ones.
     pub(super) fn is_as_well_linked(&self, follower: u64, outbox: &Outbox) -> bool {
         let Some(told) = self.follower_links.of(follower) else { return true };
-        let is_heard = |ticks: &u32| *ticks < ABSENT_TICKS_MIN;
+        let is_heard = |ticks: &u32| *ticks < self.absent_ticks();
         let heard = Reach::of(self.silent_ticks.iter().map(is_heard));
         told.covers(Reach(self.reach(outbox).0 & heard.0))
     }
