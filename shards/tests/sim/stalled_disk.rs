@@ -1,13 +1,14 @@
 //! A disk is slow, or takes nothing for long, as when it is full, and clients go on.
 
 use history::register::Input;
-use shards::contract::{Durability, ReadMode};
-use shards::ids::{Index, NodeId};
+use shards::contract::{Durability, ReadMode, Role};
+use shards::ids::{Index, NodeId, ShardId};
+use shards::request::RequestBatch;
 
 use crate::laggards::{Load, Play};
 use crate::options::{Disks, MILLI, Options, SECOND};
 use crate::scenarios::{SHARD, Stage, at, quiet, set};
-use crate::world::Loss;
+use crate::world::{Loss, Mail};
 
 const STALL: u64 = 3 * SECOND;
 
@@ -96,6 +97,41 @@ fn reads_wait_neither_for_the_disk_of_their_leader_nor_for_those_of_its_follower
             let stage = Stage::settled(options).expect("settled");
             assert!(reads_past_the_disks_of(stage, nodes), "{reads:?}, with {nodes:?}");
         }
+    }
+}
+
+/// Shards 0 and 3 are led by node 1. The latter is written to while these disks stand still.
+fn beside_a_written_shard(reads: ReadMode, stalled: &[u16]) -> Stage {
+    let options = Options { durability: Durability::Fsync, reads, shards: 4, ..quiet() };
+    let mut stage = Stage::settled(options).expect("settled");
+    stage.ask_anew(1, set("is read", None));
+    stage.pass(100 * MILLI).expect("no violation");
+    stall(&mut stage, stalled, 10 * SECOND);
+    let (writer, mut batch) = (stage.client(1), RequestBatch::default());
+    stage.world.request(writer, ShardId(3), 0, set("waits", None), &mut batch);
+    stage.world.mail(at(1), None, Mail::Requests(batch));
+    stage
+}
+
+#[test]
+fn a_shard_that_is_only_read_keeps_its_leader_while_all_disks_stand_still() {
+    for reads in [ReadMode::Lease, ReadMode::Quorum] {
+        let mut stage = beside_a_written_shard(reads, &[1, 2, 3]);
+        for (tenth, node) in (0..90).zip((1..=3).cycle()) {
+            stage.ask_anew(node, Input::Get);
+            stage.pass(100 * MILLI).expect("no violation");
+            assert_eq!(stage.world.workload.last_found(), Some(true), "{reads:?}, at {tenth}");
+        }
+        stage.judge().expect("no violation");
+    }
+}
+
+#[test]
+fn a_shard_that_is_only_read_leaves_a_disk_that_stands_still_for_one_that_does_not() {
+    for (stalled, successor) in [(&[1][..], 2), (&[1, 2], 3)] {
+        let mut stage = beside_a_written_shard(ReadMode::Lease, stalled);
+        let is_told = |stage: &Stage| stage.role(successor) != Some(Role::Follower);
+        assert_eq!(stage.pass_until(700 * MILLI, is_told), Ok(true), "{stalled:?}");
     }
 }
 
