@@ -325,7 +325,7 @@ impl Client {
     /// that failed says nothing about the others.
     ///
     /// The commands for one key take effect in their order. One that is refused is therefore not
-    /// tried again if a later one for that key has run, or may have.
+    /// tried again if a later write of that key has run, or may have.
     pub fn pipeline(&mut self, commands: &[Command<'_>]) -> Vec<Result<Reply, Error>> {
         let mut batch = Batch::new(commands, Instant::now() + self.options.deadline);
         // What happened to the connections since the last call.
@@ -379,7 +379,13 @@ impl Client {
         servers.extend(seeds.iter().filter(|seed| !self.map.servers().contains(seed)).cloned());
         let source = servers.iter().position(|server| Some(server) == self.map_source.as_ref());
         let former = source.unwrap_or(0);
-        let first = if self.map_repeats > 0 { former } else { next_host(&servers, former) };
+        let has_failed = |host: &str| {
+            self.failed_at.iter().any(|(server, at)| *server.host == *host && now < *at + AVOIDANCE)
+        };
+        let first = match self.map_repeats {
+            0 => next_host(&servers, former, has_failed),
+            _ => former,
+        };
         // A fetch begins after its turn.
         let mut turn = first + servers.len() - 1;
         let fetched =
@@ -622,7 +628,7 @@ impl Client {
         };
         for (index, verdict) in verdicts {
             match verdict {
-                Verdict::Finished(outcome) => batch.finish(index, outcome),
+                Verdict::Finished(outcome) => batch.answer(index, outcome),
                 Verdict::Again(error) => {
                     self.map_wanted = true;
                     if matches!(&error, Error::Refused { text, .. } if text.starts_with(CUT_OFF)) {
@@ -743,12 +749,12 @@ impl Client {
     }
 }
 
-/// The next of the servers that is on another host than this one; without any, the very next.
-fn next_host(servers: &[Address], former: usize) -> usize {
-    let host = |place: usize| servers.get(place % servers.len()).map(|server| &server.host);
-    (former + 1..former + servers.len())
-        .find(|next| host(*next) != host(former))
-        .unwrap_or(former + 1)
+/// The next of the servers that is on another host than this one, and if possible on one that has
+/// not failed: a fetch ends with the first that is silent. Without any it is the very next.
+fn next_host(servers: &[Address], former: usize, has_failed: impl Fn(&str) -> bool) -> usize {
+    let host = |place: usize| servers.get(place % servers.len()).map(|server| &server.host[..]);
+    let others = (former + 1..former + servers.len()).filter(|next| host(*next) != host(former));
+    others.min_by_key(|next| host(*next).is_some_and(&has_failed)).unwrap_or(former + 1)
 }
 
 fn copy_of(error: &std::io::Error) -> std::io::Error {
@@ -756,7 +762,7 @@ fn copy_of(error: &std::io::Error) -> std::io::Error {
 }
 
 fn overtaken() -> Error {
-    let text = "redirected, while a later command for its key was not".into();
+    let text = "a later command for its key has run first".into();
     Error::Refused { class: Class::NotDone, text, transient: true }
 }
 
@@ -822,6 +828,18 @@ impl<'a> Batch<'a> {
             needs_map: false,
             unfinished: commands.len(),
             deadline,
+        }
+    }
+
+    /// Takes what a server has made of a job. A former leader answers reads, and sends the writes
+    /// before them elsewhere.
+    fn answer(&mut self, index: usize, outcome: Result<Reply, Error>) {
+        let is_read = self.jobs.get(index).is_some_and(|job| job.command.is_read());
+        if is_read && self.order.has_overtaken(index) {
+            self.ready.push_back(index);
+            self.ready.extend(self.order.returned(index));
+        } else {
+            self.finish(index, outcome);
         }
     }
 

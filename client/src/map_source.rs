@@ -4,6 +4,7 @@
 //! that carry requests may be stuck behind the very server whose loss made the map out of date,
 //! and fetches are rare: callers limit their rate.
 
+use std::collections::HashMap;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -66,11 +67,12 @@ pub(crate) fn fetch_first_map(
 
 /// How long a client that has a map, and commands to send, waits for a new one.
 ///
-/// A fetch ends with the first server that is silent. The next gives twice the time, since it may
-/// be the way that is long; one that is done soon takes that back.
+/// A fetch ends with the first server that is silent. That one is given twice the time when it is
+/// next asked, since it may be the way that is long, until it has once answered soon.
 #[derive(Debug)]
 pub(crate) struct MapPatience {
-    silence_max: Duration,
+    /// For how long those may be silent that have more time than usual.
+    slow: HashMap<Address, Duration>,
     /// What that grows to at most.
     bound: Duration,
 }
@@ -78,7 +80,11 @@ pub(crate) struct MapPatience {
 impl MapPatience {
     /// It waits for so long at most in one step, or for as long as any fetch does.
     pub fn at_most(bound: Duration) -> Self {
-        MapPatience { silence_max: SILENCE_MAX, bound: bound.max(SILENCE_MAX) }
+        MapPatience { slow: HashMap::new(), bound: bound.max(SILENCE_MAX) }
+    }
+
+    fn silence_max(&self, server: Option<&Address>) -> Duration {
+        server.and_then(|server| self.slow.get(server)).copied().unwrap_or(SILENCE_MAX)
     }
 
     /// Like [`fetch_map`].
@@ -90,15 +96,18 @@ impl MapPatience {
         read_from: ReadFrom,
         deadline: Instant,
     ) -> Result<ClusterMap, Error> {
-        let (began, silence_max) = (Instant::now(), self.silence_max);
-        let last_start = deadline.min(began + silence_max);
+        self.slow.retain(|server, _| servers.contains(server));
+        let began = Instant::now();
+        let silence_max = self.silence_max(servers.iter().cycle().nth(*turn + 1));
+        let last_start = deadline.min(began + SILENCE_MAX);
         let patience = Patience { silence_max, last_start, ..Patience::until(deadline) };
         let fetched = fetch_map_with(servers, turn, access, read_from, patience);
-        self.silence_max = match began.elapsed() {
-            took if fetched.is_ok() && took < SILENCE_MAX => SILENCE_MAX,
-            took if fetched.is_err() && took >= silence_max => self.bound.min(2 * silence_max),
-            _ => silence_max,
-        };
+        let (took, Some(asked)) = (began.elapsed(), servers.get(*turn)) else { return fetched };
+        if fetched.is_ok() && took < SILENCE_MAX {
+            self.slow.remove(asked);
+        } else if fetched.is_err() && took >= silence_max {
+            self.slow.insert(asked.clone(), self.bound.min(2 * self.silence_max(Some(asked))));
+        }
         fetched
     }
 }
@@ -328,7 +337,7 @@ mod tests {
         let mut fetch = || {
             let (access, deadline) = (Access::default(), Instant::now() + 120 * SILENCE_MAX);
             let map = patience.fetch(&servers, &mut 0, &access, ReadFrom::Leader, deadline);
-            (map.is_ok(), patience.silence_max)
+            (map.is_ok(), patience.silence_max(servers.first()))
         };
         assert_eq!([fetch(), fetch()], [2, 3].map(|times| (false, times * SILENCE_MAX)));
         std::thread::spawn(move || {

@@ -765,6 +765,17 @@ fn a_refused_command_is_not_sent_again_behind_a_later_one_for_its_key_that_has_r
 }
 
 #[test]
+fn a_read_that_a_former_leader_answers_is_asked_again_behind_the_write_that_it_redirects() {
+    let leader = serve(|arguments| if is(arguments, "GET") { bulk("new") } else { ok() });
+    let former = lead(vec![], move |arguments| match is(arguments, "GET") {
+        true => bulk("old"),
+        false => Act::Say(format!("-MOVED 0 {leader}\r\n")),
+    });
+    let mut client = Client::connect(Options::new(vec![former])).expect("a client");
+    assert_eq!(found(client.pipeline(&[set(b"k"), Command::Get { key: b"k" }])), ["new"]);
+}
+
+#[test]
 fn commands_for_a_key_run_in_their_order_however_they_are_refused_and_redirected() {
     const KEYS: [&[u8]; 3] = [b"a", b"b", b"c"];
     for (seed, in_flight_max) in (0..9_u64).zip([1, 3, 256].into_iter().cycle()) {

@@ -3,7 +3,8 @@
 //! A server refuses commands one by one. Of `SET k old` and `DEL k` it may refuse the first and do
 //! the second: sent again, the first would bring back what was removed, and both would have
 //! succeeded. So a command is sent again only when all later ones for its key have come back as
-//! not done. If one of them may have run, it ends with its refusal.
+//! not done. If one of them may have run, it ends with its refusal. A read is no such reason: its
+//! answer is dropped, and it is asked again behind the others.
 //!
 //! While nothing fails, they are in flight together, as on any connection. Keys that the batch
 //! only reads have no order, and neither have different keys.
@@ -96,6 +97,11 @@ impl Order {
         line.in_flight.insert(place);
         line.link = Some(link);
         Clearance::Sent(line.release())
+    }
+
+    /// Whether a command before this one has come back, and is still to be sent again.
+    pub fn has_overtaken(&mut self, place: usize) -> bool {
+        self.line(place).is_some_and(|line| line.unsent.first().is_some_and(|&it| it < place))
     }
 
     /// A command was not done, and will be tried again. Returns one that is held no longer.

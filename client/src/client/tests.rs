@@ -184,3 +184,11 @@ fn a_call_that_has_a_connection_waits_for_a_map_only_behind_a_failure() {
     client.get(b"k").expect("a miss");
     assert_eq!(FETCHES.load(Ordering::Relaxed), 2);
 }
+
+#[test]
+fn the_next_map_is_not_asked_of_a_host_that_has_failed_while_there_is_another() {
+    let servers = ["a", "a", "b", "c"].map(|host| Address { host: host.into(), port: 1 });
+    for (failed, next) in [("", 2), ("b", 3), ("bc", 2)] {
+        assert_eq!(next_host(&servers, 0, |host| failed.contains(host)), next, "{failed}");
+    }
+}

@@ -60,8 +60,6 @@ pub struct Delay {
     allowed_shards: usize,
     given_shards: usize,
     remembered: Option<Remembered>,
-    /// Whether the disk stands still, as of the last tick.
-    pub is_stalled: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -85,7 +83,6 @@ impl Delay {
             allowed_shards: 0,
             given_shards: 0,
             remembered: None,
-            is_stalled: false,
         }
     }
 

@@ -48,8 +48,7 @@ impl Core {
         self.forget_drained();
         let mut avoid = self.draining.clone();
         // A core whose disk does not answer leads no better than one that is about to stop.
-        self.delay.is_stalled = self.journal.is_stalled();
-        if self.delay.is_stalled && !avoid.contains(&self.own.node) {
+        if self.journal.is_stalled() && !avoid.contains(&self.own.node) {
             avoid.push(self.own.node);
         }
         let mut visited = std::mem::take(&mut self.shards_of_turn);

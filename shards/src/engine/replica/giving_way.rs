@@ -178,22 +178,6 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_that_waits_for_a_stalled_disk_goes_to_a_follower_however_slow() {
-        for (unwritten, successor) in [(0, None), (1, Some(id(2).0))] {
-            let mut replica = leader_of([Arrears::None; 2]);
-            let slow = |node| Told { by: NodeId(node), delay: Millis(400), lateness: Millis(0) };
-            replica.follower_delays.told = vec![slow(2), slow(3)];
-            let log = &mut replica.raw.raft.raft_log;
-            log.persisted = log.last_index() - unwritten;
-            with_courier(|courier| {
-                courier.delay.is_stalled = true;
-                replica.tick_preference(&[NodeId(1)], true, courier);
-            });
-            assert_eq!(replica.raw.raft.lead_transferee, successor);
-        }
-    }
-
-    #[test]
     fn a_new_office_begins_without_what_was_heard_in_the_last() {
         let mut replica = leader();
         let told = Told { by: NodeId(2), delay: Millis(50), lateness: Millis(0) };

@@ -164,11 +164,7 @@ impl Replica {
         if is_draining {
             // One that is late or slow still serves sooner than one that has to be elected.
             let is_quick = |id| courier.delay.is_quick(self.follower_delays.of(id));
-            // One whose disk stands still as well would fall silent over its own vote. Then a shard
-            // that needs no disk would have lost its leader, and its reads, for nothing.
-            let is_choosy = courier.delay.is_stalled && !self.needs_disk();
-            let is_better = |id| courier.delay.is_outdone_by(self.follower_delays.of(id));
-            let successors = self.successors(avoid).filter(|&id| !is_choosy || is_better(id));
+            let successors = self.successors(avoid);
             let target = successors.min_by_key(|&id| (!self.applies_in_time(id), !is_quick(id)));
             if let Some(target) = target {
                 self.hand_over(target);
@@ -198,12 +194,6 @@ impl Replica {
                 }
             }
         }
-    }
-
-    /// Whether anything waits to be written to the log.
-    fn needs_disk(&self) -> bool {
-        let log = &self.raw.raft.raft_log;
-        !self.gathered.is_empty() || log.persisted < log.last_index()
     }
 
     /// Hands over where a successor was told to take over and has not, so that reads get a lease
