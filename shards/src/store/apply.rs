@@ -3,7 +3,8 @@
 //! Set, Extend, Increment and Expire follow Redis, Count follows memcached. Where one of them has
 //! a choice the contract in `command.rs` decides. A condition that names a version never creates
 //! a key. A command that is refused changes nothing, not even the order of use; one that takes
-//! effect makes its key the one used last. Transactions are in `together`.
+//! effect makes its key the one used last. One that finds its key taken, or as it should be, leaves
+//! a touch for a later entry. Transactions are in `together`.
 //!
 //! The hot path, per command and on every replica: [`Store::apply_next`] for `Set`. What must not
 //! be added there: a view of the whole entry (`Entries::get`) where one field is wanted, a copy of
@@ -273,10 +274,7 @@ impl Store {
             Operation::Set { value, flags, condition, expiry, return_old } => {
                 let old = old_value(return_old);
                 match self.set_refusal(target, value.len(), condition) {
-                    Some(status) => {
-                        self.note_use(target);
-                        self.refuse(target, status, old)
-                    }
+                    Some(status) => self.refuse_set(target, status, old),
                     None => self.set(target, Incoming::Bytes(value), flags, expiry, old),
                 }
             }
@@ -291,7 +289,7 @@ impl Store {
                 match self.take_staged(key, stage, refusal) {
                     Ok(staged) => self.set(target, staged, flags, expiry, old_value(return_old)),
                     Err(Status::Incomplete) => Effect::bare(Status::Incomplete),
-                    Err(status) => self.refuse(target, status, old_value(return_old)),
+                    Err(status) => self.refuse_set(target, status, old_value(return_old)),
                 }
             }
             Operation::Extend { end, value, create, version } => {
@@ -376,10 +374,17 @@ impl Store {
     /// A write has found its key as it should be, or taken: that is a use, as it is in Redis. It
     /// leaves a touch as a read does, so that entries mean the same to replicas of earlier builds.
     #[inline(never)]
-    pub(super) fn note_use(&mut self, target: Target<'_>) {
+    fn note_use(&mut self, target: Target<'_>) {
         if let Some(entry) = target.found {
             self.leave_touch(target.hash, entry, self.stamp);
         }
+    }
+
+    fn refuse_set(&mut self, target: Target<'_>, status: Status, old: OldValue) -> Effect {
+        if status == Status::Exists {
+            self.note_use(target);
+        }
+        self.refuse(target, status, old)
     }
 
     /// The outcome of a change that leaves a collection as it is.
