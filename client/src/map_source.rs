@@ -67,12 +67,12 @@ pub(crate) fn fetch_first_map(
 
 /// How long a client that has a map, and commands to send, waits for a new one.
 ///
-/// A fetch ends with the first server that is silent. That one is given twice the time when it is
+/// A fetch ends with the first server that is silent. Its host is given twice the time when it is
 /// next asked, since it may be the way that is long, until it has once answered soon.
 #[derive(Debug)]
 pub(crate) struct MapPatience {
-    /// For how long those may be silent that have more time than usual.
-    slow: HashMap<Address, Duration>,
+    /// For how long the hosts may be silent that have more time than usual.
+    slow: HashMap<Box<str>, Duration>,
     /// What that grows to at most.
     bound: Duration,
 }
@@ -83,8 +83,8 @@ impl MapPatience {
         MapPatience { slow: HashMap::new(), bound: bound.max(SILENCE_MAX) }
     }
 
-    fn silence_max(&self, server: Option<&Address>) -> Duration {
-        server.and_then(|server| self.slow.get(server)).copied().unwrap_or(SILENCE_MAX)
+    fn silence_max(&self, server: &Address) -> Duration {
+        self.slow.get(&server.host).copied().unwrap_or(SILENCE_MAX)
     }
 
     /// Like [`fetch_map`].
@@ -96,20 +96,33 @@ impl MapPatience {
         read_from: ReadFrom,
         deadline: Instant,
     ) -> Result<ClusterMap, Error> {
-        self.slow.retain(|server, _| servers.contains(server));
-        let began = Instant::now();
-        let silence_max = self.silence_max(servers.iter().cycle().nth(*turn + 1));
-        let last_start = deadline.min(began + SILENCE_MAX);
-        let patience = Patience { silence_max, last_start, ..Patience::until(deadline) };
-        let fetched = fetch_map_with(servers, turn, access, read_from, patience);
-        let (took, Some(asked)) = (began.elapsed(), servers.get(*turn)) else { return fetched };
-        if fetched.is_ok() && took < SILENCE_MAX {
-            self.slow.remove(asked);
-        } else if fetched.is_err() && took >= silence_max {
-            self.slow.insert(asked.clone(), self.bound.min(2 * self.silence_max(Some(asked))));
+        self.slow.retain(|host, _| servers.iter().any(|server| server.host == *host));
+        let last_start = deadline.min(Instant::now() + SILENCE_MAX);
+        let mut fetched = Err(no_server());
+        for _ in 0..servers.len() {
+            let (began, next) = (Instant::now(), (*turn + 1) % servers.len());
+            let Some(server) = servers.get(next).filter(|_| began < last_start) else { break };
+            *turn = next;
+            let silence_max = self.silence_max(server);
+            let patience = Patience { silence_max, ..Patience::until(deadline) };
+            fetched = fetch_map_from(server, access, read_from, patience);
+            match (&fetched, began.elapsed()) {
+                (Ok(_), took) if took < SILENCE_MAX => _ = self.slow.remove(&server.host),
+                (Err(_), took) if took >= silence_max => {
+                    self.slow.insert(server.host.clone(), self.bound.min(2 * silence_max));
+                }
+                _ => {}
+            }
+            if fetched.is_ok() {
+                break;
+            }
         }
         fetched
     }
+}
+
+fn no_server() -> Error {
+    Error::Invalid("no server to ask for the cluster map".into())
 }
 
 /// Whether a server will refuse again, which says more than another one's silence.
@@ -124,19 +137,15 @@ fn fetch_map_with(
     read_from: ReadFrom,
     patience: Patience,
 ) -> Result<ClusterMap, Error> {
-    let mut last = Error::Invalid("no server to ask for the cluster map".into());
+    let mut last = no_server();
     for _ in 0..servers.len() {
         // Before the turn goes on, or the next fetch would pass over a server that was not asked.
-        if (patience.clock)() >= patience.last_start {
+        if patience.left().is_err() {
             break;
         }
         *turn = (*turn + 1) % servers.len();
         let Some(address) = servers.get(*turn) else { continue };
         let error = match fetch_map_from(address, access, read_from, patience) {
-            Ok(map) if map.servers().is_empty() => {
-                let text = format!("{address} knows no server of any slot");
-                Error::Refused { class: Class::NotDone, text, transient: true }
-            }
             Ok(map) => return Ok(map),
             Err(error) => error,
         };
@@ -173,7 +182,7 @@ fn refusal(text: String, reply: &[u8]) -> Error {
     Error::Refused { class: Class::NotDone, text, transient }
 }
 
-/// Asks one server.
+/// Asks one server. A map without any server is an error.
 fn fetch_map_from(
     address: &Address,
     access: &Access,
@@ -182,13 +191,18 @@ fn fetch_map_from(
 ) -> Result<ClusterMap, Error> {
     let requests: Vec<&[u8]> = read_from.greeting().into_iter().chain([CLUSTER_SLOTS]).collect();
     let reply = converse(address, access, &requests, patience)?;
-    ClusterMap::from_slots_reply(&reply, address).map_err(|error| match error {
+    let map = ClusterMap::from_slots_reply(&reply, address).map_err(|error| match error {
         MapError::Refused(text) if text.starts_with("NOAUTH") => {
             Error::NotAdmitted { address: address.clone(), text }
         }
         MapError::Refused(text) => refusal(text, &reply),
         other => Error::Protocol { reason: other.to_string(), class: Class::NotDone },
-    })
+    })?;
+    if map.servers().is_empty() {
+        let text = format!("{address} knows no server of any slot");
+        return Err(Error::Refused { class: Class::NotDone, text, transient: true });
+    }
+    Ok(map)
 }
 
 /// Sends RESP requests over a connection of their own and returns the reply to the last one.
@@ -298,8 +312,6 @@ impl Write for Timed {
 #[derive(Clone, Copy)]
 struct Patience {
     deadline: Instant,
-    /// From when on no further server is asked.
-    last_start: Instant,
     silence_max: Duration,
     /// The system's clock, except in tests, where a long way must take no time.
     clock: fn() -> Instant,
@@ -307,7 +319,7 @@ struct Patience {
 
 impl Patience {
     fn until(deadline: Instant) -> Self {
-        Patience { deadline, last_start: deadline, silence_max: SILENCE_MAX, clock: Instant::now }
+        Patience { deadline, silence_max: SILENCE_MAX, clock: Instant::now }
     }
 
     /// The time that the next step may take.
@@ -332,12 +344,14 @@ mod tests {
     #[test]
     fn a_server_that_was_silent_is_given_more_time_until_a_fetch_is_done_soon() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let servers = [listener.local_addr().expect("an address").into()];
+        // The first refuses at once.
+        let gone = Address { host: "127.0.0.2".into(), port: 1 };
+        let servers = [gone, listener.local_addr().expect("an address").into()];
         let mut patience = MapPatience::at_most(3 * SILENCE_MAX);
         let mut fetch = || {
             let (access, deadline) = (Access::default(), Instant::now() + 120 * SILENCE_MAX);
-            let map = patience.fetch(&servers, &mut 0, &access, ReadFrom::Leader, deadline);
-            (map.is_ok(), patience.silence_max(servers.first()))
+            let map = patience.fetch(&servers, &mut 1, &access, ReadFrom::Leader, deadline);
+            (map.is_ok(), patience.silence_max(&servers[1]))
         };
         assert_eq!([fetch(), fetch()], [2, 3].map(|times| (false, times * SILENCE_MAX)));
         std::thread::spawn(move || {

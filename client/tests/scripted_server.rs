@@ -766,9 +766,17 @@ fn a_refused_command_is_not_sent_again_behind_a_later_one_for_its_key_that_has_r
 
 #[test]
 fn a_read_that_a_former_leader_answers_is_asked_again_behind_the_write_that_it_redirects() {
-    let leader = serve(|arguments| if is(arguments, "GET") { bulk("new") } else { ok() });
+    static VALUE: Mutex<&str> = Mutex::new("old");
+    let leader = serve(|arguments| {
+        let mut value = VALUE.lock().expect("a lock");
+        if is(arguments, "GET") {
+            return bulk(&value);
+        }
+        *value = "new";
+        ok()
+    });
     let former = lead(vec![], move |arguments| match is(arguments, "GET") {
-        true => bulk("old"),
+        true => bulk(&VALUE.lock().expect("a lock")),
         false => Act::Say(format!("-MOVED 0 {leader}\r\n")),
     });
     let mut client = Client::connect(Options::new(vec![former])).expect("a client");

@@ -4,7 +4,7 @@
 //! the second: sent again, the first would bring back what was removed, and both would have
 //! succeeded. So a command is sent again only when all later ones for its key have come back as
 //! not done. If one of them may have run, it ends with its refusal. A read is no such reason: its
-//! answer is dropped, and it is asked again behind the others.
+//! answer is dropped, and it counts as not done, too.
 //!
 //! While nothing fails, they are in flight together, as on any connection. Keys that the batch
 //! only reads have no order, and neither have different keys.
