@@ -280,7 +280,8 @@ pub const SETTINGS: &[Setting] = &[
         "tick",
         "DURATION",
         "50ms",
-        "One Raft tick, half the time between heartbeats, 10ms to 1s. The same on every node",
+        "One Raft tick, half the time between heartbeats, 10ms to 1s. How long stalled disks and \
+         lagging followers are borne grows and shrinks with it. The same on every node",
     ),
     setting(
         "election_ticks",

@@ -60,6 +60,8 @@ pub struct Delay {
     allowed_shards: usize,
     given_shards: usize,
     remembered: Option<Remembered>,
+    /// Whether the log's write [hangs](super::journal::Journal::hangs), as of the last tick.
+    pub hangs: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -83,6 +85,7 @@ impl Delay {
             allowed_shards: 0,
             given_shards: 0,
             remembered: None,
+            hangs: false,
         }
     }
 

@@ -271,6 +271,12 @@ impl Journal {
         self.busy_ticks >= STALLED_TICKS
     }
 
+    /// Whether it is half way there. Followers whose disks have stopped with their leader's have
+    /// told that by the time it would leave.
+    pub fn hangs(&self) -> bool {
+        self.busy_ticks >= STALLED_TICKS / 2
+    }
+
     /// Whether a write is wanted and none is under way. The next chunk of a checkpoint wants one.
     pub fn is_due(&self) -> bool {
         let Some(writer) = &self.writer else { return false };

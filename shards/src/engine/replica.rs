@@ -72,7 +72,7 @@ pub use self::inspect::{SnapshotOpening, SnapshotUse};
 use self::installing::Staged;
 use self::lanes::LongMessages;
 pub use self::lanes::long_bytes_min;
-use self::office::{CAUGHT_UP_ENTRIES, SILENT_TICKS_MAX, heartbeat_ticks};
+use self::office::{CAUGHT_UP_ENTRIES, DOUBLINGS_MAX, SILENT_TICKS_MAX, heartbeat_ticks};
 use self::pacing::Pacing;
 use self::quarantine::Quarantine;
 use self::rationing::Trip;
@@ -144,6 +144,10 @@ pub struct Replica {
     /// What is drawn from in terms without one, and what was drawn in which term.
     lottery: SplitMix,
     lot: (Term, usize),
+    /// In how many terms it has drawn since it last knew a leader.
+    fruitless_terms: u8,
+    /// For how long it has been a candidate in this term; as a leader, what is left of that.
+    campaign_ticks: u8,
     gathered: VecDeque<Gathered>,
     gathered_bytes: usize,
     /// What writes may come to there: nothing once the log is nearly used up.
@@ -255,8 +259,9 @@ fn raft_config(me: ReplicaId, applied: Index, election_ticks: usize, replication
         check_quorum: true,
         pre_vote: true,
         min_election_tick: election_ticks,
-        // Exclusive: the last place of a replica that is late, and the tick that a mute one adds.
-        max_election_tick: election_ticks + 4 * replication + 2,
+        // Exclusive: the last place of a replica that is late and has backed off, and the tick
+        // that a mute one adds.
+        max_election_tick: ((election_ticks + 4 * replication) << DOUBLINGS_MAX) + 2,
         read_only_option: match defect::is(Defect::LeaseOfRaftRs) {
             true => ReadOnlyOption::LeaseBased,
             false => ReadOnlyOption::Safe,
@@ -369,6 +374,8 @@ impl Replica {
             last_led_term: FORMATION.1,
             lottery: SplitMix(config.seed ^ me.0),
             lot: (Term(0), 0),
+            fruitless_terms: 0,
+            campaign_ticks: 0,
             gathered: VecDeque::new(),
             gathered_bytes: 0,
             gathered_bytes_max: GATHERED_BYTES_MAX,
@@ -604,6 +611,7 @@ impl Replica {
         self.raw.raft.set_randomized_election_timeout(ticks);
         let stands_back = self.stands_back();
         if !self.has_forgotten() && !stands_back {
+            self.tick_campaign();
             self.raw.tick();
         }
         self.tick_mute();

@@ -46,6 +46,7 @@ impl Core {
     fn tick(&mut self, now: Now, outputs: &mut Outputs) {
         self.ticks = self.ticks.wrapping_add(1);
         self.forget_drained();
+        self.delay.hangs = self.journal.hangs();
         let mut avoid = self.draining.clone();
         // A core whose disk does not answer leads no better than one that is about to stop.
         if self.journal.is_stalled() && !avoid.contains(&self.own.node) {

@@ -106,7 +106,9 @@ pub struct Faults {
 pub struct Disks {
     /// Bytes of a segment of a log: so few that logs rotate all the time.
     pub segment_bytes: u64,
-    /// Longest write that is not stalled.
+    /// What every write takes,
+    pub write_min: u64,
+    /// and how much more at most, unless it is stalled.
     pub write_max: u64,
     /// Share of moves to other cores, per mille, that end in a crash.
     pub death_in_move_share: u64,
@@ -279,6 +281,7 @@ impl Options {
             durability: *more.pick(&[Durability::Memory, Durability::Fsync, Durability::Fsync]),
             disk: Disks {
                 segment_bytes: *more.pick(&[16, 64, 64, 1_024]) << 10,
+                write_min: 0,
                 write_max: *more.pick(&[100, 1_000, 1_000, 5_000, 50_000]) * MICRO,
                 death_in_move_share: *more.pick(&[0, 500]),
                 outlives_failure: Some(300 * MILLI),

@@ -47,6 +47,7 @@ pub fn quiet() -> Options {
         durability: Durability::Memory,
         disk: Disks {
             segment_bytes: 64 << 10,
+            write_min: 0,
             write_max: MILLI,
             death_in_move_share: 0,
             outlives_failure: None,

@@ -3,6 +3,7 @@
 use history::register::Input;
 use shards::contract::{Durability, ReadMode, Role};
 use shards::ids::{Index, NodeId, ShardId};
+use shards::reply::Status;
 use shards::request::RequestBatch;
 
 use crate::laggards::{Load, Play};
@@ -114,10 +115,13 @@ fn beside_a_written_shard(reads: ReadMode, stalled: &[u16]) -> Stage {
 }
 
 #[test]
-fn a_shard_that_is_only_read_keeps_its_leader_while_all_disks_stand_still() {
+fn a_shard_without_entries_under_way_keeps_its_leader_while_all_disks_stand_still() {
     for reads in [ReadMode::Lease, ReadMode::Quorum] {
         let mut stage = beside_a_written_shard(reads, &[1, 2, 3]);
         for (tenth, node) in (0..90).zip((1..=3).cycle()) {
+            if tenth % 20 == 10 {
+                stage.ask_anew(node, set("waits behind the other shard's write", None));
+            }
             stage.ask_anew(node, Input::Get);
             stage.pass(100 * MILLI).expect("no violation");
             assert_eq!(stage.world.workload.last_found(), Some(true), "{reads:?}, at {tenth}");
@@ -182,5 +186,39 @@ fn proposals_wait_for_the_end_of_a_write_unless_the_disk_is_slow_and_goes_on() {
             stage.pass(pause).expect("no violation");
         }
         assert_eq!(entries(&stage) - before < 2, is_held, "{write_takes} ns, and {pause} ns");
+    }
+}
+
+/// Of the writes of thirty seconds, how many percent are acknowledged once node 1 has died and each
+/// write of a log takes about so long. Each shard is written and read ten times a second.
+fn acknowledged_percent(seed: u64, shards: u16, write_ms: u64) -> u64 {
+    const ROUNDS: u64 = 300;
+    let (durability, reads) = (Durability::Fsync, ReadMode::Lease);
+    let options = Options { seed, durability, reads, shards, ..quiet() };
+    let mut stage = Stage::settled(options).expect("settled");
+    let disk = &mut stage.world.options.disk;
+    (disk.write_min, disk.write_max) = (write_ms * MILLI * 9 / 10, write_ms * MILLI / 5);
+    stage.world.crash(NodeId(1), Loss::Memory);
+    let (writer, reader) = (stage.client(2), stage.client(2));
+    for key in 0..ROUNDS {
+        let mut batch = RequestBatch::default();
+        for shard in (0..shards).map(ShardId) {
+            stage.world.request(writer, shard, key, set("value", None), &mut batch);
+            stage.world.request(reader, shard, ROUNDS, Input::Get, &mut batch);
+        }
+        stage.world.mail(at(2), None, Mail::Requests(batch));
+        stage.pass(100 * MILLI).expect("no violation");
+    }
+    let acknowledged = stage.world.workload.answers.get(&(Status::Ok as u8)).copied().unwrap_or(0);
+    stage.judge().expect("no violation");
+    100 * acknowledged / ROUNDS / u64::from(shards)
+}
+
+#[test]
+fn a_leader_is_elected_and_stays_where_every_write_takes_longer_than_an_election_timeout() {
+    for (shards, write_ms) in [(1, 250), (1, 350), (1, 450), (12, 250), (12, 350), (12, 450)] {
+        let percents = [1, 2, 3, 4].map(|seed| acknowledged_percent(seed, shards, write_ms));
+        println!("{shards} shards, {write_ms} ms: {percents:?} %");
+        assert!(percents.iter().all(|&percent| percent >= 75));
     }
 }

@@ -534,7 +534,8 @@ impl World {
                 }
                 self.trace.update(&bytes);
                 log.begin(Write { id, segment, segment_bytes, offset, bytes });
-                let takes = self.timing.below(self.options.disk.write_max + 1);
+                let disk = &self.options.disk;
+                let takes = disk.write_min + self.timing.below(disk.write_max + 1);
                 self.schedule(self.now + takes, Event::Disk(at, life, id));
             }
             DiskOperation::Release { before } => {

@@ -17,6 +17,9 @@ use crate::ids::{Millis, NodeId, ReplicaId};
 /// Ticks after taking office, or after an attempt, at which a shard is not given away (2 s).
 /// Followers have told their delays by then, and other shards of the core have had their turn.
 const SETTLING_TICKS: u32 = 40;
+/// What a follower tells whose disk hangs. No delay is as long, and nodes of earlier versions take
+/// it for one.
+pub(super) const HANGS: Millis = Millis(1_000);
 
 /// What a leader knows of the delays of its followers.
 #[derive(Debug, Default)]
@@ -50,7 +53,8 @@ impl FollowerDelays {
 #[inline]
 pub fn tell_delay(delay: &Delay, message: &mut Message) {
     if message.msg_type == MessageType::MsgHeartbeatResponse as i32 {
-        (message.log_term, message.index) = (delay.told().0, delay.told_lateness().0);
+        let told = if delay.hangs { HANGS } else { delay.told() };
+        (message.log_term, message.index) = (told.0, delay.told_lateness().0);
     }
 }
 

@@ -8,12 +8,12 @@
 //! There is no central balancer: each leader that is not the preferred one hands over by itself,
 //! and so does one whose core is [slow](super::giving_way) or [lacks a link](super::bridging).
 
-use raft::ProgressState;
 use raft::eraftpb::{ConfChange, ConfChangeType, Message, MessageType};
+use raft::{ProgressState, StateRole};
 
 use super::arrears::Arrears;
 use super::bridging::FollowerLinks;
-use super::giving_way::FollowerDelays;
+use super::giving_way::{FollowerDelays, HANGS};
 use super::{Courier, Replica};
 use crate::contract::Event;
 use crate::defect::{self, Defect};
@@ -33,6 +33,10 @@ const HEARTBEATS_PER_ELECTION: usize = 3;
 pub(super) const SILENT_TICKS_MAX: u32 = 2 * HEARTBEAT_TICKS;
 /// Ticks without a word after which a leader says that a node is not there (1 s): ten heartbeats.
 pub(super) const ABSENT_TICKS_MIN: u32 = 10 * HEARTBEAT_TICKS;
+/// Terms in a row without a leader that have the usual election timeout: votes may have been split.
+const HASTY_TERMS: u8 = 2;
+/// How often it is doubled behind them, at most.
+pub(super) const DOUBLINGS_MAX: u8 = 2;
 
 /// Ticks between two heartbeats where followers campaign after `election_ticks` without one.
 pub(super) fn heartbeat_ticks(election_ticks: usize) -> usize {
@@ -56,15 +60,32 @@ impl Replica {
     ///
     /// Replicas that remember different leaders may have the same rank, and would split the votes
     /// for ever. Therefore, once a term has passed without a leader, it is a lottery after all.
+    ///
+    /// An election takes two writes of the log, one behind the other. If disks are too slow for
+    /// that, each term ends before its votes come, and makes the writes that hold up the next. So
+    /// the timeout doubles after some terms in vain; not for pre-votes, which may come at any time.
     pub(super) fn election_timeout_ticks(&mut self, is_draining: bool) -> usize {
         let term = Term(self.raw.raft.term);
-        if self.raw.raft.leader_id == 0 && term > self.last_led_term && !is_draining {
-            if self.lot.0 != term {
-                let range = 2 * self.replication as u64 + 2;
-                self.lot = (term, (self.lottery.next() % range) as usize);
-            }
-            return self.election_ticks + self.lot.1;
+        if self.raw.raft.leader_id != 0 || term <= self.last_led_term {
+            return self.ranked_timeout_ticks(is_draining);
         }
+        if self.lot.0 != term {
+            let range = 2 * self.replication as u64 + 2;
+            self.lot = (term, (self.lottery.next() % range) as usize);
+            self.fruitless_terms = self.fruitless_terms.saturating_add(1);
+            self.campaign_ticks = 0;
+        }
+        let ticks = match is_draining {
+            true => self.ranked_timeout_ticks(true),
+            false => self.election_ticks + self.lot.1,
+        };
+        match self.raw.raft.state {
+            StateRole::PreCandidate => ticks,
+            _ => ticks << self.fruitless_terms.saturating_sub(HASTY_TERMS).min(DOUBLINGS_MAX),
+        }
+    }
+
+    fn ranked_timeout_ticks(&self, is_draining: bool) -> usize {
         let distance = match self.last_leader_rank {
             None => self.rank,
             Some(leader) => match (self.rank + self.replication - leader) % self.replication {
@@ -76,6 +97,21 @@ impl Replica {
         // It would serve nobody before it has applied all that it holds.
         let distance = distance + if self.is_late() { self.replication } else { 0 };
         self.election_ticks + 2 * distance
+    }
+
+    /// Before a tick of raft-rs. Followers answer a new leader behind a write of their logs, as they
+    /// have answered the candidate: so it is given as much more time to hear of a majority as its
+    /// campaign has taken. No lease rests on that time.
+    pub(super) fn tick_campaign(&mut self) {
+        let raft = &mut self.raw.raft;
+        self.campaign_ticks = match raft.state {
+            StateRole::Candidate => self.campaign_ticks.saturating_add(1),
+            StateRole::Leader if self.campaign_ticks > 0 && !raft.commit_to_current_term() => {
+                raft.election_elapsed = 0;
+                self.campaign_ticks - 1
+            }
+            _ => 0,
+        };
     }
 
     /// Replaces restarted nodes' former replicas by their new ones, and removes damaged ones, one
@@ -164,7 +200,10 @@ impl Replica {
         if is_draining {
             // One that is late or slow still serves sooner than one that has to be elected.
             let is_quick = |id| courier.delay.is_quick(self.follower_delays.of(id));
-            let successors = self.successors(avoid);
+            // One whose disk hangs would fall silent over its own vote, and the shard would have
+            // lost its leader and its reads for nothing.
+            let can_vote = |&id: &u64| self.follower_delays.of(id) < HANGS;
+            let successors = self.successors(avoid).filter(can_vote);
             let target = successors.min_by_key(|&id| (!self.applies_in_time(id), !is_quick(id)));
             if let Some(target) = target {
                 self.hand_over(target);
@@ -287,7 +326,7 @@ impl Replica {
         let term = Term(self.raw.raft.term);
         if self.raw.raft.leader_id != 0 {
             self.last_leader_rank = self.rank_of(self.raw.raft.leader_id);
-            self.last_led_term = term;
+            (self.last_led_term, self.fruitless_terms) = (term, 0);
         }
         let leads = self.leads();
         if let Some(led) = self.led_term
