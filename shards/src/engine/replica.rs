@@ -72,7 +72,7 @@ pub use self::inspect::{SnapshotOpening, SnapshotUse};
 use self::installing::Staged;
 use self::lanes::LongMessages;
 pub use self::lanes::long_bytes_min;
-use self::office::{CAUGHT_UP_ENTRIES, DOUBLINGS_MAX, SILENT_TICKS_MAX, heartbeat_ticks};
+use self::office::{CAUGHT_UP_ENTRIES, Campaign, DOUBLINGS_MAX, SILENT_TICKS_MAX, heartbeat_ticks};
 use self::pacing::Pacing;
 use self::quarantine::Quarantine;
 use self::rationing::Trip;
@@ -141,13 +141,9 @@ pub struct Replica {
     last_leader_rank: Option<usize>,
     /// The last term that had a leader, as far as known here.
     last_led_term: Term,
-    /// What is drawn from in terms without one, and what was drawn in which term.
+    /// What is drawn from in terms without one.
     lottery: SplitMix,
-    lot: (Term, usize),
-    /// In how many terms it has drawn since it last knew a leader.
-    fruitless_terms: u8,
-    /// For how long it has been a candidate in this term; as a leader, what is left of that.
-    campaign_ticks: u8,
+    campaign: Campaign,
     gathered: VecDeque<Gathered>,
     gathered_bytes: usize,
     /// What writes may come to there: nothing once the log is nearly used up.
@@ -373,9 +369,7 @@ impl Replica {
             last_leader_rank: None,
             last_led_term: FORMATION.1,
             lottery: SplitMix(config.seed ^ me.0),
-            lot: (Term(0), 0),
-            fruitless_terms: 0,
-            campaign_ticks: 0,
+            campaign: Campaign::default(),
             gathered: VecDeque::new(),
             gathered_bytes: 0,
             gathered_bytes_max: GATHERED_BYTES_MAX,

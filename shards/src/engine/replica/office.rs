@@ -43,6 +43,18 @@ pub(super) fn heartbeat_ticks(election_ticks: usize) -> usize {
     (election_ticks / HEARTBEATS_PER_ELECTION).clamp(1, HEARTBEAT_TICKS as usize)
 }
 
+/// The last term without a leader.
+#[derive(Debug, Default)]
+pub(super) struct Campaign {
+    term: Term,
+    /// The ticks that were drawn for it.
+    lot: usize,
+    /// How many such terms there were in a row, with this one.
+    fruitless_terms: u8,
+    /// For how long the replica has been a candidate in it; as its leader, what is left of that.
+    ticks: u8,
+}
+
 impl Replica {
     /// Notes that `node` is empty and asks to be taken in as `id`.
     pub fn note_join(&mut self, node: NodeId, id: ReplicaId) {
@@ -69,19 +81,19 @@ impl Replica {
         if self.raw.raft.leader_id != 0 || term <= self.last_led_term {
             return self.ranked_timeout_ticks(is_draining);
         }
-        if self.lot.0 != term {
-            let range = 2 * self.replication as u64 + 2;
-            self.lot = (term, (self.lottery.next() % range) as usize);
-            self.fruitless_terms = self.fruitless_terms.saturating_add(1);
-            self.campaign_ticks = 0;
+        if self.campaign.term != term {
+            let lot = (self.lottery.next() % (2 * self.replication as u64 + 2)) as usize;
+            let fruitless_terms = self.campaign.fruitless_terms.saturating_add(1);
+            self.campaign = Campaign { term, lot, fruitless_terms, ticks: 0 };
         }
+        let doublings = self.campaign.fruitless_terms.saturating_sub(HASTY_TERMS);
         let ticks = match is_draining {
             true => self.ranked_timeout_ticks(true),
-            false => self.election_ticks + self.lot.1,
+            false => self.election_ticks + self.campaign.lot,
         };
         match self.raw.raft.state {
             StateRole::PreCandidate => ticks,
-            _ => ticks << self.fruitless_terms.saturating_sub(HASTY_TERMS).min(DOUBLINGS_MAX),
+            _ => ticks << doublings.min(DOUBLINGS_MAX),
         }
     }
 
@@ -99,16 +111,16 @@ impl Replica {
         self.election_ticks + 2 * distance
     }
 
-    /// Before a tick of raft-rs. Followers answer a new leader behind a write of their logs, as they
-    /// have answered the candidate: so it is given as much more time to hear of a majority as its
-    /// campaign has taken. No lease rests on that time.
+    /// Before a tick of raft-rs. Followers answer a new leader behind a write of their logs, as
+    /// they have answered the candidate: so it is given as much more time to hear of a majority as
+    /// its campaign has taken. No lease rests on that time.
     pub(super) fn tick_campaign(&mut self) {
         let raft = &mut self.raw.raft;
-        self.campaign_ticks = match raft.state {
-            StateRole::Candidate => self.campaign_ticks.saturating_add(1),
-            StateRole::Leader if self.campaign_ticks > 0 && !raft.commit_to_current_term() => {
+        self.campaign.ticks = match raft.state {
+            StateRole::Candidate => self.campaign.ticks.saturating_add(1),
+            StateRole::Leader if self.campaign.ticks > 0 && !raft.commit_to_current_term() => {
                 raft.election_elapsed = 0;
-                self.campaign_ticks - 1
+                self.campaign.ticks - 1
             }
             _ => 0,
         };
@@ -326,7 +338,7 @@ impl Replica {
         let term = Term(self.raw.raft.term);
         if self.raw.raft.leader_id != 0 {
             self.last_leader_rank = self.rank_of(self.raw.raft.leader_id);
-            (self.last_led_term, self.fruitless_terms) = (term, 0);
+            (self.last_led_term, self.campaign.fruitless_terms) = (term, 0);
         }
         let leads = self.leads();
         if let Some(led) = self.led_term
