@@ -155,14 +155,14 @@ fn reads_and_answers_that_a_narrow_lane_cannot_take_are_among_what_is_judged() {
             long_bytes_min: 100,
             padding_max: 300,
             keys_per_shard: 30,
-            pipelining_clients: 4,
-            think_time: 20 * MILLI,
-            read_share: 800,
+            single_clients: 40,
+            think_time: 50 * MILLI,
+            read_share: 900,
             ..crate::scenarios::quiet()
         };
         let answers = run_leniently(options, false).expect("no violation").answers;
         [Status::Overloaded, Status::AnswersTooLong].map(|it| answers.contains_key(&(it as u8)))
     };
     // Nothing is told, then less than would break the link, then more.
-    assert_eq!([0, 32 << 10, 1 << 20].map(answers), [[false, false], [true, false], [true, true]]);
+    assert_eq!([0, 4 << 10, 1 << 20].map(answers), [[false, false], [true, false], [true, true]]);
 }
