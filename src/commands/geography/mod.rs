@@ -3,6 +3,7 @@
 //! Places are scores, so adding, moving and removing them is done by the commands on sorted sets.
 //! Searches are in [`search`].
 
+mod decimals;
 pub(super) mod search;
 
 use proto::resp::request::Arguments;
@@ -14,6 +15,7 @@ use shards::collections::{
 
 use super::collections::{Form, parse_float};
 use super::{Execution, errors};
+use decimals::Decimals;
 
 /// What an answer about places looks like.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,18 +62,19 @@ impl PlaceForm {
 fn coordinates(place: Place, version: Version, out: &mut Vec<u8>) {
     encode::array(out, 2);
     for degrees in [place.longitude, place.latitude] {
-        let text = format!("{degrees:.17}");
-        let text = text.trim_end_matches('0').trim_end_matches('.');
+        let text = Decimals::of::<17>(degrees);
         match version {
-            Version::Resp2 => encode::bulk(out, text.as_bytes()),
-            Version::Resp3 => out.extend_from_slice(format!(",{text}\r\n").as_bytes()),
+            Version::Resp2 => encode::bulk(out, text.trimmed()),
+            Version::Resp3 => {
+                [b",", text.trimmed(), b"\r\n"].iter().for_each(|part| out.extend_from_slice(part));
+            }
         }
     }
 }
 
 /// Appends a distance.
 fn distance(metres: f64, unit: Unit, out: &mut Vec<u8>) {
-    encode::bulk(out, format!("{:.4}", metres / unit.metres()).as_bytes());
+    encode::bulk(out, Decimals::of::<4>(metres / unit.metres()).padded());
 }
 
 /// A unit of length, in tenths of a millimetre.
