@@ -98,14 +98,11 @@ impl MapPatience {
     ) -> Result<ClusterMap, Error> {
         self.slow.retain(|host, _| servers.iter().any(|server| server.host == *host));
         let last_start = deadline.min(Instant::now() + SILENCE_MAX);
-        let mut fetched = Err(no_server());
-        for _ in 0..servers.len() {
-            let (began, next) = (Instant::now(), (*turn + 1) % servers.len());
-            let Some(server) = servers.get(next).filter(|_| began < last_start) else { break };
-            *turn = next;
-            let silence_max = self.silence_max(server);
+        let may_begin = || Instant::now() < last_start;
+        ask_in_turn(servers, turn, may_begin, |server| {
+            let (began, silence_max) = (Instant::now(), self.silence_max(server));
             let patience = Patience { silence_max, ..Patience::until(deadline) };
-            fetched = fetch_map_from(server, access, read_from, patience);
+            let fetched = fetch_map_from(server, access, read_from, patience);
             match (&fetched, began.elapsed()) {
                 (Ok(_), took) if took < SILENCE_MAX => _ = self.slow.remove(&server.host),
                 (Err(_), took) if took >= silence_max => {
@@ -113,16 +110,9 @@ impl MapPatience {
                 }
                 _ => {}
             }
-            if fetched.is_ok() {
-                break;
-            }
-        }
-        fetched
+            fetched
+        })
     }
-}
-
-fn no_server() -> Error {
-    Error::Invalid("no server to ask for the cluster map".into())
 }
 
 /// Whether a server will refuse again, which says more than another one's silence.
@@ -137,15 +127,26 @@ fn fetch_map_with(
     read_from: ReadFrom,
     patience: Patience,
 ) -> Result<ClusterMap, Error> {
-    let mut last = no_server();
+    let ask = |server: &Address| fetch_map_from(server, access, read_from, patience);
+    ask_in_turn(servers, turn, || patience.left().is_ok(), ask)
+}
+
+/// Asks each server once at most. See [`fetch_map`] for the order and the error.
+fn ask_in_turn(
+    servers: &[Address],
+    turn: &mut usize,
+    may_begin: impl Fn() -> bool,
+    mut ask: impl FnMut(&Address) -> Result<ClusterMap, Error>,
+) -> Result<ClusterMap, Error> {
+    let mut last = Error::Invalid("no server to ask for the cluster map".into());
     for _ in 0..servers.len() {
         // Before the turn goes on, or the next fetch would pass over a server that was not asked.
-        if patience.left().is_err() {
+        if !may_begin() {
             break;
         }
         *turn = (*turn + 1) % servers.len();
         let Some(address) = servers.get(*turn) else { continue };
-        let error = match fetch_map_from(address, access, read_from, patience) {
+        let error = match ask(address) {
             Ok(map) => return Ok(map),
             Err(error) => error,
         };
