@@ -544,6 +544,18 @@ fn a_term_stays_unheard_when_its_election_times_out_before_it_is_durable() {
 }
 
 #[test]
+fn elections_in_vain_take_longer_and_longer_and_pre_votes_do_not() {
+    let mut replica = member();
+    let mut term_in_vain = || {
+        replica.raw.raft.become_candidate();
+        let as_candidate = replica.election_timeout_ticks(false);
+        replica.raw.raft.become_pre_candidate();
+        as_candidate / replica.election_timeout_ticks(false)
+    };
+    assert_eq!([(); 5].map(|()| term_in_vain()), [1, 1, 2, 4, 4]);
+}
+
+#[test]
 fn an_entry_of_a_type_that_no_leader_makes_is_refused() {
     for entry_type in [EntryType::EntryConfChangeV2 as i32, 7] {
         let mut append = message(MessageType::MsgAppend, 1);

@@ -337,6 +337,23 @@ fn replicas_agree_on_values_on_their_way_also_when_restored_from_a_snapshot() {
 }
 
 #[test]
+fn a_staged_value_that_finds_its_key_taken_leaves_a_touch() {
+    let (mut bench, value) = (bench(ROOM), bytes(2 * PART_BYTES_MIN, 1));
+    let mut set_if_absent_at = |stamp| {
+        bench.at(stamp);
+        let stage = stage_all(&mut bench, "key", &value, PART_BYTES_MIN);
+        let (condition, expiry) = (SetCondition::IfAbsent, Expiry::Never);
+        let publish = Operation::Publish { stage, flags: 0, condition, expiry, return_old: false };
+        let (status, mut touches) = (bench.apply("key", publish).status, Vec::new());
+        bench.store.take_touches(usize::MAX, &mut touches);
+        (status, touches.len() / crate::store::TOUCH_BYTES)
+    };
+    assert_eq!(set_if_absent_at(1_000), (Status::Ok, 0));
+    set_if_absent_at(7_000);
+    assert_eq!(set_if_absent_at(13_000), (Status::Exists, 1));
+}
+
+#[test]
 fn a_staged_value_that_is_refused_leaves_nothing_behind() {
     let mut bench = bench(ROOM);
     let mut add = Vec::new();
