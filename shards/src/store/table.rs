@@ -17,6 +17,10 @@
 //! of the part, and so reads all its entries: many at once, because in a large store each of them
 //! is a miss of the processor's caches.
 //!
+//! A scan tells the keys in the order in which they stand, so who removes or writes them as told
+//! crowds them into one end of a part. A part is therefore as large as its densest stretch needs
+//! (ADR 99): by the number of its keys alone they would come to be one run, which each step passes.
+//!
 //! The hash is keyed with a secret that all replicas of a shard share, against keys chosen to
 //! collide. It names keys in touches; where a key stands here is each replica's own affair.
 
@@ -38,6 +42,13 @@ const KEYS_PER_HUNDRED_CHUNKS_MAX: usize = 1_080;
 const KEYS_PER_HUNDRED_CHUNKS_MIN: usize = 300;
 /// Keys per hundred chunks in a part that was just built, at most.
 const KEYS_PER_HUNDRED_CHUNKS_BUILT: usize = 1_000;
+/// Keys that may pass one chunk. With more its part is crowded, and grows however few it has. Of
+/// chunks whose keys are spread evenly, about one in 10^12 comes to that in the fullest part.
+const KEYS_PASSING_MAX: u8 = 128;
+/// Chunks for each key up to which it grows for that: no size separates equal hashes.
+const CHUNKS_PER_KEY_MAX: usize = 8;
+/// Keys that may have to pass one chunk in a part that has shrunk, or else it does not.
+const KEYS_PASSING_SHRUNK: usize = KEYS_PASSING_MAX as usize / 2;
 
 /// The hash of a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -147,14 +158,31 @@ struct Part {
     chunks: Row,
     len: usize,
     changes: Changes,
+    /// Removals that go by before it is looked at again, since it was too crowded to shrink.
+    removals_to_shrink: u32,
 }
 
 /// A chunk and a place in it.
 type Place = (usize, usize);
 
 impl Part {
-    fn with_room_for(keys: usize) -> Self {
-        Part { chunks: Row::new(chunks_for(keys)), ..Part::default() }
+    /// A part of these keys. `is_same` tells whether two entries have the same one; then there is
+    /// none.
+    fn of(keys: &[(KeyHash, Address)], is_same: impl Fn(Address, Address) -> bool) -> Option<Self> {
+        let mut chunks = chunks_for(keys.len());
+        'build: loop {
+            let mut part = Part { chunks: Row::new(chunks), ..Part::default() };
+            for &(hash, address) in keys {
+                if part.find(hash, |other| is_same(other, address)).is_some() {
+                    return None;
+                }
+                if part.insert(hash, address) && part.may_spread() {
+                    chunks *= 2;
+                    continue 'build;
+                }
+            }
+            return Some(part);
+        }
     }
 
     /// The chunks that a search comes by, in order.
@@ -182,19 +210,54 @@ impl Part {
         None
     }
 
-    /// Adds a key, for which there is room.
-    fn insert(&mut self, hash: KeyHash, address: Address) {
+    /// Adds a key, for which there is room. Returns whether it has come by a crowd.
+    fn insert(&mut self, hash: KeyHash, address: Address) -> bool {
+        let mut is_crowded = false;
         for (distance, chunk_number) in self.route(hash).enumerate() {
             let chunk = self.chunks.get_mut(chunk_number);
             if let Some(place) = chunk.places_of(NO_TAG).next() {
                 chunk.set(place, hash.tag(), address);
                 chunk.note_distance(place, distance);
                 self.len += 1;
-                return;
+                return is_crowded;
             }
             chunk.count_passing();
+            is_crowded |= chunk.passed() > KEYS_PASSING_MAX;
         }
         unreachable!("a part grows before it is full");
+    }
+
+    /// Whether it may grow for a crowd.
+    fn may_spread(&self) -> bool {
+        self.chunks.len() < CHUNKS_PER_KEY_MAX * self.len
+    }
+
+    /// Whether its keys would be crowded somewhere in so many chunks, fewer than it has. It goes by
+    /// where they stand now, and reads no entry.
+    fn would_be_crowded(&self, chunks: usize) -> bool {
+        // In fractions of a key, since one chunk becomes the fraction of another.
+        let key = self.chunks.len();
+        let mut passing = 0;
+        self.chunks.iter().any(|chunk| {
+            passing = (passing + chunk.addresses().count() * key).saturating_sub(WIDTH * chunks);
+            passing > KEYS_PASSING_SHRUNK * key
+        })
+    }
+
+    /// Moves all keys to a part of the size that their number needs, unless they would be crowded.
+    #[cold]
+    fn shrink(&mut self, keys: &impl Keys) {
+        let chunks = chunks_for(self.len);
+        if self.len <= KEYS_PASSING_SHRUNK {
+            self.resize(chunks, keys);
+        } else if self.removals_to_shrink > 0 {
+            self.removals_to_shrink -= 1;
+        } else if self.would_be_crowded(chunks) {
+            // So each removal pays for a look at four chunks.
+            self.removals_to_shrink = (self.chunks.len() / 4) as u32;
+        } else {
+            self.resize(chunks, keys);
+        }
     }
 
     fn remove(&mut self, hash: KeyHash, (at, place): Place, keys: &impl Keys) {
@@ -264,7 +327,7 @@ impl Part {
     /// Moves all keys to a part of another size.
     #[cold]
     fn resize(&mut self, chunks: usize, keys: &impl Keys) {
-        let resized = Part { chunks: Row::new(chunks), len: 0, changes: self.changes };
+        let resized = Part { chunks: Row::new(chunks), changes: self.changes, ..Part::default() };
         let former = std::mem::replace(self, resized);
         for group in former.chunks.groups() {
             let addresses = || group.iter().flat_map(Chunk::addresses);
@@ -423,14 +486,16 @@ impl Table {
         found.filter(|_| count == 1)
     }
 
-    /// Adds a key that is not in the table; `keys` are those that are.
+    /// Adds a key that is not in the table; `keys` are those that are, and this one.
     pub fn insert(&mut self, hash: KeyHash, address: Address, keys: &impl Keys) {
         let part = &mut self.parts[hash.part()];
         let chunks = part.chunks.len();
         if (part.len + 1) * 100 > chunks * KEYS_PER_HUNDRED_CHUNKS_MAX {
             part.resize(more_chunks(chunks), keys);
         }
-        part.insert(hash, address);
+        if part.insert(hash, address) && part.may_spread() {
+            part.resize(more_chunks(part.chunks.len()), keys);
+        }
         part.changes.count();
         self.len += 1;
     }
@@ -452,9 +517,8 @@ impl Table {
     /// Gives back room that was reserved for keys which did not come.
     pub fn fit(&mut self, keys: &impl Keys) {
         for part in self.parts.iter_mut() {
-            let chunks = chunks_for(part.len);
-            if part.chunks.len() > more_chunks(chunks) {
-                part.resize(chunks, keys);
+            if part.chunks.len() > more_chunks(chunks_for(part.len)) {
+                part.shrink(keys);
             }
         }
     }
@@ -471,7 +535,7 @@ impl Table {
         self.len -= 1;
         let chunks = part.chunks.len();
         if part.len * 100 < chunks * KEYS_PER_HUNDRED_CHUNKS_MIN && chunks > 1 {
-            part.resize(chunks_for(part.len), keys);
+            part.shrink(keys);
         }
     }
 
@@ -578,16 +642,11 @@ impl TableBuilder {
     /// tells whether two entries have the same key.
     pub fn build_part(&mut self, is_same: impl Fn(Address, Address) -> bool) -> Option<usize> {
         let keys = self.parts.pop()?;
-        let part = &mut self.table.parts[self.parts.len()];
-        *part = Part::with_room_for(keys.len());
-        self.table.len += keys.len();
-        for &(hash, address) in &keys {
-            self.has_key_twice |= part.find(hash, |other| is_same(other, address)).is_some();
-            if self.has_key_twice {
-                break;
-            }
-            part.insert(hash, address);
+        match Part::of(&keys, is_same) {
+            Some(part) => self.table.parts[self.parts.len()] = part,
+            None => self.has_key_twice = true,
         }
+        self.table.len += keys.len();
         Some(keys.len())
     }
 
@@ -672,6 +731,87 @@ mod tests {
             let churned = chunks_per_miss(&part);
             assert!(churned < 1.5 * fresh, "{keys} keys: {fresh:.1} chunks, and then {churned:.1}");
         }
+    }
+
+    /// Keys that are all of the first part, as many as a shard of five million has in each.
+    const CROWD: u32 = 40_000;
+
+    fn in_first_part(address: Address) -> KeyHash {
+        KeyHash(hash_of(address).0 & u64::MAX >> PART_BITS)
+    }
+
+    /// A table of those, and the order in which a scan tells them.
+    fn scanned_crowd() -> (Table, Vec<Address>) {
+        let (mut table, keys) = (Table::new(), Computed(in_first_part));
+        for address in (0..CROWD).map(Address::from_bits) {
+            table.insert(in_first_part(address), address, &keys);
+        }
+        let (mut order, mut next) = (Vec::new(), Some(0));
+        while let Some(from) = next {
+            next = table.walk(from, &keys, |address| order.push(address));
+        }
+        (table, order)
+    }
+
+    fn is_crowded(table: &Table) -> bool {
+        table.parts[0].chunks.iter().any(|chunk| chunk.passed() > KEYS_PASSING_MAX)
+    }
+
+    #[test]
+    fn keys_that_are_removed_as_a_scan_tells_them_leave_no_crowd_and_no_room_behind() {
+        let keys = Computed(in_first_part);
+        for stays_every in [u32::MAX, 10] {
+            let (mut table, order) = scanned_crowd();
+            let (staying, leaving): (Vec<_>, Vec<_>) =
+                order.into_iter().partition(|address| address.bits() % stays_every == 1);
+            for addresses in leaving.chunks(500) {
+                addresses.iter().for_each(|&it| table.remove(in_first_part(it), it, &keys));
+                assert!(!is_crowded(&table), "with {} keys", table.len());
+            }
+            table.check(&keys);
+            // What follows takes the place of some that have stayed.
+            for &address in staying.iter().step_by(3) {
+                table.remove(in_first_part(address), address, &keys);
+                table.insert(in_first_part(address), address, &keys);
+            }
+            let chunks = table.parts[0].chunks.len();
+            assert!(chunks <= 1 + staying.len() / 3, "{chunks} chunks, {} keys", staying.len());
+        }
+    }
+
+    #[test]
+    fn keys_that_come_as_a_scan_has_told_them_are_not_crowded() {
+        let (former, order) = scanned_crowd();
+        let (mut table, keys) = (Table::new(), Computed(in_first_part));
+        for addresses in order.chunks(500) {
+            addresses.iter().for_each(|&it| table.insert(in_first_part(it), it, &keys));
+            assert!(!is_crowded(&table), "with {} keys", table.len());
+        }
+        table.fit(&keys);
+        table.check(&keys);
+        assert!(table.parts[0].chunks.len() <= more_chunks(former.parts[0].chunks.len()));
+    }
+
+    #[test]
+    fn a_table_that_is_built_while_a_scan_removes_keys_is_not_crowded() {
+        let mut left = scanned_crowd().1.split_off(CROWD as usize * 3 / 4);
+        left.sort_unstable_by_key(|address| address.bits());
+        let mut builder = TableBuilder::new(left.len());
+        left.iter().for_each(|&address| builder.push(in_first_part(address), address));
+        let mut table = builder.build(|one, other| one == other).expect("no key is there twice");
+        table.fit(&Computed(in_first_part));
+        table.check(&Computed(in_first_part));
+        assert!(!is_crowded(&table));
+    }
+
+    #[test]
+    fn no_part_grows_without_end_for_keys_with_one_hash() {
+        let same = |_: Address| KeyHash(0x1234_5678);
+        let (mut table, count) = (Table::new(), usize::from(KEYS_PASSING_MAX) + 50);
+        for address in (0..count as u32).map(Address::from_bits) {
+            table.insert(same(address), address, &Computed(same));
+        }
+        assert!(table.parts[0].chunks.len() <= 2 * CHUNKS_PER_KEY_MAX * count);
     }
 
     #[test]
