@@ -213,15 +213,15 @@ impl Stream {
     }
 
     /// Makes the kernel give the connection up when the other end has not acknowledged anything
-    /// for `span`, whether data is under way or not. A host that vanished is noticed by this.
+    /// for `span`, whether data is under way or not. A host that vanished is noticed by this, and
+    /// so is one that has had no room for so long. An idle connection is probed each second, and
+    /// ends when the first probe behind `span` is due.
     ///
     /// # Errors
     /// If the socket refuses.
     pub fn give_up_after(&self, span: Duration) -> io::Result<()> {
-        let probes = TcpKeepalive::new()
-            .with_time(Duration::from_secs(1))
-            .with_interval(Duration::from_secs(1))
-            .with_retries(2);
+        let second = Duration::from_secs(1);
+        let probes = TcpKeepalive::new().with_time(second).with_interval(second);
         self.socket.set_tcp_keepalive(&probes)?;
         self.socket.set_tcp_user_timeout(Some(span))
     }

@@ -62,7 +62,7 @@ pub async fn serve_peer(shared: Rc<Shared>, socket: Socket) {
         }
         Purpose::Invitation => {}
         Purpose::Bulk => {
-            // It is idle for hours, and with the short deadline one lost probe would end the link.
+            // It is idle for hours, in which two probes in a row may well be lost.
             if stream.give_up_after(BULK_DEADLINE).is_err() {
                 return;
             }

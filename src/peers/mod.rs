@@ -47,12 +47,13 @@ use crate::passwords::Passwords;
 use lives::{Lives, Outlived, Unwelcome};
 use writer::{Writer, Written};
 
-/// How long a host may acknowledge nothing until its connections are given up.
-pub const SILENCE_DEADLINE: Duration = Duration::from_secs(2);
+/// How long a host may acknowledge nothing until its connections are given up. An idle one is
+/// probed each second, and must not end where the second probe is due: the first may be lost.
+pub const SILENCE_DEADLINE: Duration = Duration::from_millis(2_500);
 /// How long there may be no room in a connection, and how long that for bulk may stand still. The
 /// kernels at both ends tell of room only when a good part of their buffers is free again, which is
-/// megabytes, and on a slow link, or with a slow peer, that takes long. A peer that is gone shows
-/// on the other connection, by [`SILENCE_DEADLINE`].
+/// megabytes, and on a slow link, or with a slow peer, that takes long. A peer that is gone, or
+/// lets nothing more in, shows on the other connection, by [`SILENCE_DEADLINE`].
 const BULK_DEADLINE: Duration = Duration::from_secs(20);
 
 /// What a core's links need to know from the start.

@@ -1,6 +1,5 @@
 //! Whose frames count, and what a peer that does not read comes to.
 
-use std::future::Future;
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpStream};
 use std::rc::Rc;
@@ -10,26 +9,60 @@ use bytes::Bytes;
 use proto::peer::{Durability, FRAME_HEADER_BYTES, Settings};
 use shards::contract::{Lane, OutFrame};
 use shards::ids::{Address, CoreIndex, NodeId};
+use socket2::{SockFilter, SockRef};
 
 use super::lives::Unwelcome;
 use super::writer::{WAITING_BYTES_MAX, Writer, Written};
-use super::{Need, PeerConfig, Peers, Sent};
+use super::{BULK_DEADLINE, Need, PeerConfig, Peers, SILENCE_DEADLINE, Sent};
 use crate::net::readiness::ReadySet;
-use crate::net::runtime::{ExecutorSettings, start_executor, yield_now};
+use crate::net::runtime::{on_an_executor, yield_now};
 use crate::net::stream::{Stream, socket_pair};
+use crate::net::timers::{sleep, with_deadline};
 use crate::passwords::Passwords;
-
-/// Runs `test` on an executor of its own.
-fn on_executor<F: Future<Output = ()> + 'static>(test: impl FnOnce() -> F + Send + 'static) {
-    let settings = ExecutorSettings { name: "peers".to_owned(), cpu: None };
-    start_executor(&settings, test).expect("an executor").join().expect("the test holds");
-}
 
 /// Two ends of a connection, one of them on the executor.
 fn pair(set: &Rc<ReadySet>) -> (Rc<Stream>, TcpStream) {
     let (near, far) = socket_pair();
     far.set_read_timeout(Some(Duration::from_secs(20))).expect("a timeout");
     (Rc::new(Stream::new(near.into(), set).expect("a stream")), far)
+}
+
+/// Probes that the kernel has sent on a connection, and has no answer to; none if it has ended.
+fn unanswered_probes(stream: &TcpStream) -> Option<u32> {
+    let (near, far) = (stream.local_addr().ok()?, stream.peer_addr().ok()?);
+    let table = std::fs::read_to_string("/proc/net/tcp").expect("the kernel's table");
+    let ends = format!(" 0100007F:{:04X} 0100007F:{:04X} 01 ", near.port(), far.port());
+    let (_, columns) = table.split_once(&ends)?;
+    columns.split_whitespace().nth(4)?.parse().ok()
+}
+
+#[test]
+fn an_idle_link_outlasts_the_loss_of_a_packet() {
+    /// A filter's instruction that lets so many bytes of each packet through.
+    const RETURN: u16 = 0x06;
+    on_an_executor(|| async {
+        let set = ReadySet::attended();
+        // A machine that stands still for a second loses more than one.
+        for _ in 0..5 {
+            let (near, far) = socket_pair();
+            let link = Stream::new(near.try_clone().expect("a socket").into(), &set);
+            let (link, far) = (link.expect("a stream"), SockRef::from(&far));
+            far.attach_filter(&[SockFilter::new(RETURN, 0, 0, 0)]).expect("a filter");
+            link.give_up_after(SILENCE_DEADLINE).expect("a deadline");
+            let probes_leave = async |count| {
+                while unanswered_probes(&near) == Some(count) {
+                    sleep(Duration::from_millis(50)).await;
+                }
+            };
+            with_deadline(BULK_DEADLINE, probes_leave(0)).await.expect("a probe");
+            far.detach_filter().expect("no filter");
+            with_deadline(BULK_DEADLINE, probes_leave(1)).await.expect("the next, or the end");
+            if !link.has_hung_up() {
+                return;
+            }
+        }
+        panic!("the link has ended each time");
+    });
 }
 
 /// Whether the other end has closed.
@@ -71,7 +104,7 @@ fn frame(lane: Lane, bytes: &[u8]) -> OutFrame {
 
 #[test]
 fn only_connections_of_the_link_that_is_up_are_listened_to() {
-    on_executor(|| async {
+    on_an_executor(|| async {
         let set = ReadySet::attended();
         let mut peers = peers();
         let [(first, mut first_far), (second, mut second_far)] = [pair(&set), pair(&set)];
@@ -95,7 +128,7 @@ fn only_connections_of_the_link_that_is_up_are_listened_to() {
 
 #[test]
 fn a_new_life_ends_the_links_to_the_old_one() {
-    on_executor(|| async {
+    on_an_executor(|| async {
         let set = ReadySet::attended();
         let mut peers = peers();
         let (link, mut link_far) = pair(&set);
@@ -116,7 +149,7 @@ fn a_new_life_ends_the_links_to_the_old_one() {
 
 #[test]
 fn a_life_counts_once_it_was_met_and_is_an_impostor_s_while_a_link_to_another_one_stands() {
-    on_executor(|| async {
+    on_an_executor(|| async {
         let set = ReadySet::attended();
         let mut peers = peers();
         assert_eq!(peers.has_met(NodeId(2), 100), Ok(false), "greeting is not enough");
@@ -132,7 +165,7 @@ fn a_life_counts_once_it_was_met_and_is_an_impostor_s_while_a_link_to_another_on
 
 #[test]
 fn the_end_of_an_earlier_life_of_a_link_leaves_the_present_one_alone() {
-    on_executor(|| async {
+    on_an_executor(|| async {
         let set = ReadySet::attended();
         let mut peers = peers();
         let (first, _first_far) = pair(&set);
@@ -148,7 +181,7 @@ fn the_end_of_an_earlier_life_of_a_link_leaves_the_present_one_alone() {
 
 #[test]
 fn bulk_waits_for_its_own_connection_and_goes_out_on_it_in_order() {
-    on_executor(|| async {
+    on_an_executor(|| async {
         let set = ReadySet::attended();
         let mut peers = peers();
         assert!(matches!(peers.send(frame(Lane::Turn, b"lost")), Sent::Dropped));
@@ -183,7 +216,7 @@ fn write(writer: &mut Writer, fill: u8, body: &mut Vec<u8>) -> Written {
 
 #[test]
 fn a_peer_that_does_not_read_costs_a_bounded_buffer_and_then_the_link() {
-    on_executor(|| async {
+    on_an_executor(|| async {
         let set = ReadySet::attended();
         let (stream, far) = pair(&set);
         let mut writer = Writer::new(stream);
@@ -239,7 +272,7 @@ async fn write_all_on(
 
 #[test]
 fn what_found_no_room_arrives_in_order_once_there_is_room() {
-    on_executor(|| async {
+    on_an_executor(|| async {
         let set = ReadySet::attended();
         let (stream, far) = pair(&set);
         let mut writer = Writer::new(stream.clone());
@@ -269,7 +302,7 @@ fn what_found_no_room_arrives_in_order_once_there_is_room() {
 
 #[test]
 fn others_run_while_a_long_frame_is_sent_and_its_buffer_comes_back() {
-    on_executor(|| async {
+    on_an_executor(|| async {
         let set = ReadySet::attended();
         let (stream, far) = pair(&set);
         let mut writer = Writer::new(stream.clone());
