@@ -95,7 +95,8 @@ impl Attempts {
             return;
         }
         let complaint = &mut self.complaints[usize::from(peers.is_plain(to))];
-        if shared.certificates.as_ref().is_some_and(|certificates| certificates.are_optional) {
+        let was_accepted = matches!(error, OpenError::NoCall | OpenError::Outlived);
+        if !was_accepted && shared.certificates.as_ref().is_some_and(|ours| ours.are_optional) {
             // That nobody is there says nothing against encryption, and who returns may have it.
             let tries_plain = !peers.is_plain(to) && !matches!(error, OpenError::Absent(_));
             peers.set_plain(to, tries_plain);
