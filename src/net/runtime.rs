@@ -70,6 +70,9 @@ pub enum ExecutorError {
     /// It was asked to run on a CPU that this machine does not have.
     #[error("CPU {0} does not exist")]
     NoSuchCpu(usize),
+    /// It is to be pinned, and the kernel does not tell which CPUs there are.
+    #[error("/sys does not tell of the CPUs ({0}): mount it, or start with `--pin float`")]
+    NoTopology(String),
     /// The kernel refused something it needs.
     #[error("the executor cannot run: {0}")]
     Failed(String),
@@ -104,7 +107,7 @@ impl<T: Send + 'static> ExecutorThread<T> {
 /// Starts a thread with an executor and runs on it what `main` makes.
 ///
 /// # Errors
-/// If the thread cannot be started. What fails on the thread itself is told by
+/// If the thread cannot be started, or not be pinned. What fails on the thread itself is told by
 /// [`ExecutorThread::join`].
 pub fn start_executor<M, F, T>(
     settings: &ExecutorSettings,
@@ -116,6 +119,10 @@ where
     T: Send + 'static,
 {
     let failed = |error: io::Error| ExecutorError::Failed(error.to_string());
+    if settings.cpu.is_some() {
+        // The executor would panic.
+        glommio::CpuSet::online().map_err(|error| ExecutorError::NoTopology(error.to_string()))?;
+    }
     let settings = settings.clone();
     let thread = std::thread::Builder::new().name(settings.name.clone()).stack_size(STACK_BYTES);
     let handle = thread.spawn(move || {
