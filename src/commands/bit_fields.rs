@@ -29,7 +29,7 @@ fn parse_field(kind: &[u8], offset: &[u8]) -> Result<Field, &'static str> {
     };
     let offset = parse_integer(offset).and_then(|offset| u64::try_from(offset).ok());
     let offset = offset.and_then(|offset| offset.checked_mul(factor));
-    let offset = offset.filter(|offset| *offset < BITS_MAX - u64::from(bits));
+    let offset = offset.filter(|offset| *offset < BITS_MAX);
     offset.and_then(|offset| Field::new(is_signed, bits, offset as u32)).ok_or(INVALID_OFFSET)
 }
 
