@@ -9,7 +9,8 @@
 //! An edge is told once. Whoever was woken must receive until fewer bytes come than there was room
 //! for, or none, before it waits again; the end of the stream and errors are remembered, so that
 //! they are found even if they came with the last bytes. Room to send is asked for only while
-//! somebody waits for it: a socket nearly always has some, and would be told of for that.
+//! somebody waits for it: a socket nearly always has some, and would be told of for that. A receive
+//! also ends at urgent data, which no protocol here has: what is behind it waits for the next edge.
 //!
 //! Where several connections have something to receive at once, it is received for them here, with
 //! one call as well ([`reception`](super::reception)).
