@@ -136,7 +136,7 @@ pub fn run_with(
     let listener = probed.map_or_else(|| control::listen(&config), Ok)?;
     let (senders, receivers): (Vec<_>, Vec<_>) =
         (0..cores).map(|_| flume::bounded(CONTROL_QUEUE_MAX)).unzip();
-    let starts = core_starts(&config, logs, ports, receivers, allowed.connections)?;
+    let starts = core_starts(&config, logs, ports, receivers, allowed)?;
     let running = start_cores(&config, starts, &senders)?;
     let options =
         ControlOptions { config: Arc::new(config.clone()), listener, cores: senders.clone() };
@@ -308,7 +308,7 @@ fn core_starts(
     logs: Vec<Option<CoreLog>>,
     ports: Vec<CorePorts>,
     receivers: Vec<flume::Receiver<ControlRequest>>,
-    connections: usize,
+    allowed: startup::Allowance,
 ) -> Result<Vec<CoreStart>, StartupError> {
     let cores = config.cores.count();
     let placement = config.placement();
@@ -317,7 +317,7 @@ fn core_starts(
         format!("{:016x}{:016x}{:08x}", startup::random()?, incarnation, startup::random()? as u32);
     let facts = ServerFacts::new(config, cores, run_id, clock::now());
     let settings = settings(config);
-    let (seats, board) = (Seats::new(connections), Arc::new(NodeBoard::new(cores)));
+    let (seats, board) = (Seats::new(allowed.connections), Arc::new(NodeBoard::new(cores)));
     let others = config.members.iter().filter(|(node, _)| **node != config.node);
     let hosts: Vec<_> = others.map(|(&node, &host)| (node, host)).collect();
     let mesh = mesh::connect(cores).map_err(StartupError::Mesh)?;
@@ -359,6 +359,7 @@ fn core_starts(
                 control,
                 mesh,
                 seats: seats.clone(),
+                stranger_seats: allowed.stranger_seats,
                 board: board.clone(),
             })
         })

@@ -10,17 +10,25 @@ use std::io;
 use std::net::SocketAddr;
 
 use crate::disk::recovery::RecoveryError;
+use crate::peers::strangers::SEATS_MAX;
 
 /// Locked memory an executor insists on, in bytes.
 const LOCKED_MEMORY_BYTES_MIN: u64 = 512 << 10;
 /// The oldest kernel whose io_uring has what is used, as (major, minor).
 const KERNEL_MIN: (u32, u32) = (5, 8);
+/// The largest page of the system that a store can give back by itself: one of its arena.
+const PAGE_BYTES_MAX: usize = 16 << 10;
 /// Descriptors a core needs beyond its clients: rings, listeners, event descriptors, files.
 const DESCRIPTORS_PER_CORE: u64 = 64;
 /// Connections of a link at most: one for its turns, and one for the bulk of either end.
 const DESCRIPTORS_PER_LINK_MAX: u64 = 3;
 /// Descriptors the process needs beyond its cores: the control port, logs, files.
 const DESCRIPTORS_RESERVED: u64 = 64;
+/// Of the descriptors that are too few for all clients, strangers at the peer ports have one in so
+/// many.
+const STRANGERS_SHARE: usize = 16;
+/// So many of them a core keeps however few there are, out of its own.
+const STRANGER_SEATS_MIN: usize = 4;
 
 /// Why the server does not start. Each is one line with its remedy.
 #[derive(Debug, thiserror::Error)]
@@ -119,6 +127,8 @@ impl StartupError {
 pub struct Allowance {
     /// Client connections there are descriptors for, at most those asked for.
     pub connections: usize,
+    /// Connections that each core keeps at its peer port before they have greeted.
+    pub stranger_seats: usize,
 }
 
 /// Checks the kernel and the limits of the process, and raises the soft limits to the hard ones.
@@ -136,13 +146,20 @@ pub fn check_host(
         return Err(StartupError::LockedMemory { have: locked });
     }
     check_io_uring()?;
+    if rustix::param::page_size() > PAGE_BYTES_MAX {
+        tracing::warn!(
+            page_bytes = rustix::param::page_size(),
+            "the memory of short values that have gone is not given back where pages are so large: \
+             give the process `memory` once more, or run a kernel with pages of 4 or 16 KiB"
+        );
+    }
     let (_, files) = raise_limit(libc::RLIMIT_NOFILE);
     allow_connections(files, cores, members, connections)
 }
 
 /// Clients must not take the descriptors of links that are down: those could not come up again.
-/// Nor must they and clients of HTTP take those of the log. Other nodes are taken to have as many
-/// cores as this one.
+/// Nor must they, clients of HTTP or strangers at the peer ports take those of the log. Other nodes
+/// are taken to have as many cores as this one.
 fn allow_connections(
     files: u64,
     cores: u16,
@@ -164,7 +181,14 @@ fn allow_connections(
     // That is a guess and the worst case, so clients keep a quarter in any event.
     let of_others = DESCRIPTORS_PER_LINK_MAX * links + crate::control::HTTP_CONNECTIONS_MAX as u64;
     let of_others = of_others.min((files - own) / 4 * 3);
-    let room = usize::try_from(files - own - of_others).unwrap_or(usize::MAX);
+    let shared = usize::try_from(files - own - of_others).unwrap_or(usize::MAX);
+    // Strangers have what clients leave, and a share in any event.
+    let (cores, links) = (usize::from(cores), links as usize);
+    let of_strangers =
+        shared.saturating_sub(connections).max(shared / STRANGERS_SHARE).min(cores * SEATS_MAX);
+    // Nodes are strangers at first, and all may come at once. Their descriptors are counted above.
+    let stranger_seats = (of_strangers.max(2 * links) / cores).clamp(STRANGER_SEATS_MIN, SEATS_MAX);
+    let room = shared - of_strangers;
     if room < connections {
         tracing::warn!(
             wanted = connections,
@@ -172,7 +196,7 @@ fn allow_connections(
             "`ulimit -n` leaves room for fewer connections than configured"
         );
     }
-    Ok(Allowance { connections: connections.min(room) })
+    Ok(Allowance { connections: connections.min(room), stranger_seats })
 }
 
 /// Warns if no socket may grow to the `needed_bytes` in which the queue of an overload shows.
@@ -336,11 +360,24 @@ mod tests {
     fn connections_are_limited_to_the_descriptors_there_are() {
         let allowed = |files, wanted| allow_connections(files, 2, 1, wanted).map(|a| a.connections);
         assert_eq!(allowed(20_000, 10_000).expect("room"), 10_000);
-        assert_eq!(allowed(1_024, 10_000).expect("some room"), 1_024 - 192 - 128);
+        assert_eq!(allowed(1_024, 10_000).expect("some room"), 1_024 - 192 - 128 - 44);
         assert!(allowed(192, 10_000).is_err());
         let beside_links = |files| allow_connections(files, 64, 3, 1 << 20).map(|a| a.connections);
-        assert_eq!(beside_links(65_536).expect("room"), 65_536 - 65 * 64 - 24_576 - 128);
-        assert_eq!(beside_links(65 * 64 + 400).expect("some room"), 100);
+        assert_eq!(beside_links(65_536).expect("room"), 65_536 - 65 * 64 - 24_576 - 128 - 2_292);
+        assert_eq!(beside_links(65 * 64 + 400).expect("some room"), 94);
+    }
+
+    #[test]
+    fn strangers_at_the_peer_ports_have_no_descriptor_of_anybody_else() {
+        for (files, cores) in [(1_024, 2), (4_096, 4), (20_000, 16), (524_288, 16)] {
+            let allowed = allow_connections(files, cores, 3, 10_000).expect("room");
+            let (count, links) = (usize::from(cores), 2 * usize::from(cores).pow(2));
+            let others = 64 * (1 + count) + 3 * links + crate::control::HTTP_CONNECTIONS_MAX;
+            let all = others + allowed.connections + count * allowed.stranger_seats;
+            assert!(all as u64 <= files, "{all} of {files}");
+            assert!(allowed.stranger_seats >= 2 * links / count);
+            assert_eq!(allowed.stranger_seats == SEATS_MAX, files == 524_288);
+        }
     }
 
     #[test]

@@ -159,6 +159,8 @@ pub struct CoreStart {
     pub mesh: MeshPort,
     /// Room for connections.
     pub seats: Seats,
+    /// How many it keeps at its peer port that have not greeted.
+    pub stranger_seats: usize,
     /// Totals of all cores.
     pub board: Arc<NodeBoard>,
     /// For how long it looks for more work before it sleeps.
@@ -327,7 +329,7 @@ fn assemble(start: CoreStart) -> io::Result<Assembled> {
         stopping: Cell::new(false),
         listeners: RefCell::default(),
         refusals: Seats::new(REFUSALS_MAX),
-        strangers: Strangers::default(),
+        strangers: Strangers::new(start.stranger_seats),
         complaints: RefCell::default(),
         has_met_other_version: Cell::new(false),
     };

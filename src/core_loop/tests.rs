@@ -126,6 +126,7 @@ impl Plan {
                 control: requests,
                 mesh,
                 seats: seats.clone(),
+                stranger_seats: links::STRANGER_SEATS,
                 board: board.clone(),
                 busy_poll: self.busy_poll,
             };
@@ -156,6 +157,7 @@ impl Plan {
             control: requests,
             mesh: mesh::connect(1).expect("channels").remove(0),
             seats: Seats::new(self.connections),
+            stranger_seats: links::STRANGER_SEATS,
             board: Arc::new(NodeBoard::new(1)),
             busy_poll: self.busy_poll,
         };

@@ -13,15 +13,17 @@ use std::rc::Rc;
 
 use crate::net::stream::Stream;
 
-/// Connections that have not greeted, at a time: as many as a cluster opens at once, and no more
-/// than leave descriptors for clients.
-pub const STRANGERS_MAX: usize = if cfg!(test) { 32 } else { 1_024 };
-/// Those that were sent away and have not noticed yet come on top. Beyond that the newest goes.
+/// Seats of a core where there are descriptors enough: for as many as a cluster opens at once.
+pub const SEATS_MAX: usize = 1_152;
+/// So many of them, or half, are for those that were sent away and have not noticed yet. When these
+/// are taken too, the newest goes.
 const LEAVING_MAX: usize = 128;
 
 /// See the module's description.
-#[derive(Default)]
-pub struct Strangers(RefCell<Room>);
+pub struct Strangers {
+    seats: usize,
+    room: RefCell<Room>,
+}
 
 #[derive(Default)]
 struct Room {
@@ -39,13 +41,18 @@ pub struct Seat<'a> {
 }
 
 impl Strangers {
+    /// With so many seats, each of which takes a descriptor.
+    pub fn new(seats: usize) -> Self {
+        Strangers { seats, room: RefCell::default() }
+    }
+
     /// Gives a connection a seat, if need be that of another one, which is shut down.
     pub fn seat(&self, stream: &Rc<Stream>) -> Option<Seat<'_>> {
-        let mut room = self.0.borrow_mut();
-        if room.seated >= STRANGERS_MAX + LEAVING_MAX {
+        let mut room = self.room.borrow_mut();
+        if room.seated >= self.seats {
             return None;
         }
-        if room.seated >= STRANGERS_MAX {
+        if room.seated >= self.seats - LEAVING_MAX.min(self.seats / 2) {
             room.unknown.pop_first()?.1.shutdown(Shutdown::Both);
         }
         let number = room.arrivals;
@@ -59,13 +66,13 @@ impl Strangers {
 impl Seat<'_> {
     /// Its greeting is that of a node, and it is not sent away while it waits to be met.
     pub fn keep(&self) {
-        self.strangers.0.borrow_mut().unknown.remove(&self.number);
+        self.strangers.room.borrow_mut().unknown.remove(&self.number);
     }
 }
 
 impl Drop for Seat<'_> {
     fn drop(&mut self) {
-        let mut room = self.strangers.0.borrow_mut();
+        let mut room = self.strangers.room.borrow_mut();
         room.unknown.remove(&self.number);
         room.seated -= 1;
     }
@@ -81,12 +88,12 @@ mod tests {
     #[test]
     fn who_has_shown_the_password_keeps_his_seat_and_a_flood_is_bounded() {
         on_an_executor(move || async move {
-            let (set, strangers) = (ReadySet::attended(), Strangers::default());
+            let (set, strangers) = (ReadySet::attended(), Strangers::new(36));
             let open = |_| {
                 let (near, far) = socket_pair();
                 (Rc::new(Stream::new(near.into(), &set).expect("a stream")), far)
             };
-            let all: Vec<_> = (0..STRANGERS_MAX + LEAVING_MAX + 1).map(open).collect();
+            let all: Vec<_> = (0..=strangers.seats).map(open).collect();
             let node = strangers.seat(&all[0].0).expect("room");
             node.keep();
             let seats: Vec<_> = all[1..].iter().map(|(near, _)| strangers.seat(near)).collect();

@@ -14,7 +14,7 @@
 //! gets none, and who has much gets them for what he begins to use.
 //!
 //! Where a page of the system is larger than what is given back, or does not begin with it, less is
-//! given back: never more than was asked for.
+//! given back, and of pieces that are smaller than it nothing: never more than was asked for.
 
 use memmap2::{Advice, MmapMut, MmapOptions, UncheckedAdvice};
 

@@ -18,8 +18,10 @@ use crate::net::stream::{Stream, socket_pair};
 use crate::passwords::Passwords;
 use crate::peers::outbound::attend;
 use crate::peers::reader::read_turn_lane;
-use crate::peers::strangers::STRANGERS_MAX;
 use crate::peers::{Need, Peers, Pending};
+
+/// Few, so that a test needs few descriptors to fill them.
+pub(super) const STRANGER_SEATS: usize = 96;
 
 fn three_nodes(cores: u16) -> (Plan, Vec<Option<TestNode>>) {
     let plan = Plan { nodes: 3, cores, ..Plan::single() };
@@ -258,8 +260,9 @@ fn who_is_called_hears_and_speaks_on_one_connection() {
 #[test]
 fn connections_that_say_nothing_keep_no_node_out() {
     let pair = Pair::playing(1);
-    let crowd =
-        || -> Vec<_> { (0..STRANGERS_MAX + 1).map(|_| connect(pair.real.cores[0].peer)).collect() };
+    let crowd = || -> Vec<_> {
+        (0..=STRANGER_SEATS / 2).map(|_| connect(pair.real.cores[0].peer)).collect()
+    };
     let _before = crowd();
     let mut call = pair.greet(Lane::Turn, 100);
     expect_closed(&mut pair.answer(100, &[]));
