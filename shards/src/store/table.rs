@@ -232,31 +232,33 @@ impl Part {
         self.chunks.len() < CHUNKS_PER_KEY_MAX * self.len
     }
 
-    /// Whether its keys would be crowded somewhere in so many chunks, fewer than it has. It goes by
-    /// where they stand now, and reads no entry.
-    fn would_be_crowded(&self, chunks: usize) -> bool {
+    /// The most keys that would pass one of so many chunks, fewer than it has. It goes by where
+    /// they stand now, and reads no entry.
+    fn most_passing(&self, chunks: usize) -> usize {
         // In fractions of a key, since one chunk becomes the fraction of another.
         let key = self.chunks.len();
-        let mut passing = 0;
-        self.chunks.iter().any(|chunk| {
-            passing = (passing + chunk.addresses().count() * key).saturating_sub(WIDTH * chunks);
-            passing > KEYS_PASSING_SHRUNK * key
-        })
+        let (mut passing, mut most) = (0, 0);
+        // Who passes the last chunk comes to the first.
+        for chunk in self.chunks.iter().chain(self.chunks.iter()) {
+            let keys = WIDTH - chunk.places_of(NO_TAG).len();
+            passing = (passing + keys * key).saturating_sub(WIDTH * chunks);
+            most = most.max(passing);
+        }
+        most / key
     }
 
     /// Moves all keys to a part of the size that their number needs, unless they would be crowded.
     #[cold]
     fn shrink(&mut self, keys: &impl Keys) {
+        self.removals_to_shrink = self.removals_to_shrink.saturating_sub(1);
+        if self.removals_to_shrink > 0 && self.len > KEYS_PASSING_SHRUNK {
+            return;
+        }
         let chunks = chunks_for(self.len);
-        if self.len <= KEYS_PASSING_SHRUNK {
-            self.resize(chunks, keys);
-        } else if self.removals_to_shrink > 0 {
-            self.removals_to_shrink -= 1;
-        } else if self.would_be_crowded(chunks) {
-            // So each removal pays for a look at four chunks.
-            self.removals_to_shrink = (self.chunks.len() / 4) as u32;
-        } else {
-            self.resize(chunks, keys);
+        match self.most_passing(chunks) {
+            ..=KEYS_PASSING_SHRUNK => self.resize(chunks, keys),
+            // About so many have to go first. Never fewer, or each removal might pay for a look.
+            passing => self.removals_to_shrink = (passing - KEYS_PASSING_SHRUNK / 2) as u32,
         }
     }
 
@@ -760,7 +762,7 @@ mod tests {
     #[test]
     fn keys_that_are_removed_as_a_scan_tells_them_leave_no_crowd_and_no_room_behind() {
         let keys = Computed(in_first_part);
-        for stays_every in [u32::MAX, 10] {
+        for stays_every in [u32::MAX, 100, 10, 5] {
             let (mut table, order) = scanned_crowd();
             let (staying, leaving): (Vec<_>, Vec<_>) =
                 order.into_iter().partition(|address| address.bits() % stays_every == 1);
@@ -769,11 +771,6 @@ mod tests {
                 assert!(!is_crowded(&table), "with {} keys", table.len());
             }
             table.check(&keys);
-            // What follows takes the place of some that have stayed.
-            for &address in staying.iter().step_by(3) {
-                table.remove(in_first_part(address), address, &keys);
-                table.insert(in_first_part(address), address, &keys);
-            }
             let chunks = table.parts[0].chunks.len();
             assert!(chunks <= 1 + staying.len() / 3, "{chunks} chunks, {} keys", staying.len());
         }
@@ -802,6 +799,15 @@ mod tests {
         table.fit(&Computed(in_first_part));
         table.check(&Computed(in_first_part));
         assert!(!is_crowded(&table));
+    }
+
+    #[test]
+    fn a_crowd_around_the_end_of_a_part_is_one() {
+        let mut part = Part { chunks: Row::new(1_000), ..Part::default() };
+        for address in (0..120).map(Address::from_bits) {
+            part.insert(KeyHash(((995 << HOME_BITS) / 1_000 + 1) << 24), address);
+        }
+        assert_eq!(part.most_passing(chunks_for(part.len)), 118);
     }
 
     #[test]

@@ -134,6 +134,13 @@ impl Chunk {
 /// Places of a chunk: the highest bit of the byte of each.
 pub(super) struct Places(u128);
 
+impl Places {
+    /// How many there are.
+    pub fn len(&self) -> usize {
+        self.0.count_ones() as usize
+    }
+}
+
 impl Iterator for Places {
     type Item = usize;
 
