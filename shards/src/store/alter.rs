@@ -113,6 +113,7 @@ impl Store {
             let entry = self.entries.get(entry);
             (entry.flags(), entry.deadline(), entry.value().len())
         };
+        let mut copied_bytes = 0;
         let written = self.rewrite_with(target.hash, entry, deadline, |entries| {
             let mut addition = Vec::new();
             for (offset, bytes) in pieces.iter().map(|(offset, bytes)| (*offset, bytes.as_ref())) {
@@ -125,11 +126,12 @@ impl Store {
                 addition.extend_from_slice(beyond);
             }
             if !addition.is_empty() {
-                entries.append_to_block(entry, &addition);
+                copied_bytes = entries.append_to_block(entry, &addition);
             }
             entries.set_fields(entry, target.version, flags, deadline);
             entry
         });
+        self.handled_bytes += copied_bytes as u64;
         self.describe_written(written)
     }
 

@@ -563,14 +563,17 @@ impl Store {
         };
         let version = target.version;
         if end == End::Back && self.entries.has_block(entry) {
+            let mut copied_bytes = 0;
             let entry = self.rewrite_with(target.hash, entry, deadline, |entries| {
-                entries.append_to_block(entry, addition);
+                copied_bytes = entries.append_to_block(entry, addition);
                 entries.set_fields(entry, version, flags, deadline);
                 entry
             });
+            self.handled_bytes += copied_bytes as u64;
             return self.describe_written(entry);
         }
         let old = self.entries.get(entry).value().to_vec();
+        self.handled_bytes += 2 * old_len as u64;
         let value = match end {
             End::Front => [addition, &old],
             End::Back => [&old, addition],

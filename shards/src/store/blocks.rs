@@ -158,26 +158,28 @@ impl Blocks {
         self.hash_with(number, range);
     }
 
-    /// Adds bytes behind a block's, in place if there is room.
-    pub fn append(&mut self, number: u32, addition: &[u8]) {
+    /// Adds bytes behind a block's, in place if there is room. Returns how many were copied if not.
+    pub fn append(&mut self, number: u32, addition: &[u8]) -> usize {
         let former_len = self.get(number).0.len();
         // The last piece grows, unless it is full.
         let last = former_len - former_len % PIECE_BYTES..former_len;
         self.hash_without(number, last.clone());
-        self.add_behind(number, addition);
+        let copied_bytes = self.add_behind(number, addition);
         self.hash_with(number, last.start..former_len + addition.len());
+        copied_bytes
     }
 
-    fn add_behind(&mut self, number: u32, addition: &[u8]) {
+    fn add_behind(&mut self, number: u32, addition: &[u8]) -> usize {
         let former = self.blocks[number as usize].place;
         let former_len = self.get(number).0.len();
         let longer = former_len + addition.len();
-        let place = match self.grow(former, longer) {
-            Some(place) => place,
-            None => self.copy_to_more_room(former, former_len, longer, number),
+        let (place, copied_bytes) = match self.grow(former, longer) {
+            Some(place) => (place, 0),
+            None => (self.copy_to_more_room(former, former_len, longer, number), former_len),
         };
         self.room(place)[former_len..].copy_from_slice(addition);
         self.blocks[number as usize].place = place;
+        copied_bytes
     }
 
     /// Lets a block have `longer` bytes where it is, if there is room.
@@ -242,13 +244,14 @@ impl Blocks {
         self.free.push(number);
     }
 
-    /// Whether there are blocks to move.
+    /// Whether there are blocks to move, or pages to give back.
     pub fn is_sparse(&self) -> bool {
-        self.small.has_to_move()
+        self.small.has_to_move() || self.large.is_behind()
     }
 
-    /// Moves some blocks out of chunks that little lies in.
+    /// Moves some blocks out of chunks that little lies in, and gives some pages back.
     pub fn move_some(&mut self) {
+        self.large.begin_round();
         let mut budget = (MOVED_BYTES + self.owed).min(MOVED_AT_ONCE_MAX);
         self.owed -= self.owed.min(budget);
         let former_bytes = std::mem::replace(&mut self.former_small_bytes, self.small.used_bytes());
@@ -533,6 +536,20 @@ mod tests {
         }
         assert!(calls >= 3, "{calls} calls");
         filled.check();
+    }
+
+    #[test]
+    fn the_pages_of_many_long_blocks_that_go_at_once_are_given_back_in_rounds() {
+        let (mut blocks, value) = (Blocks::default(), vec![1; 1 << 20]);
+        let numbers: Vec<u32> = (0..100).map(|_| blocks.add([&[], &value, &[]])).collect();
+        numbers.into_iter().for_each(|number| blocks.release(number));
+        let mut rounds = 0;
+        while blocks.is_sparse() && rounds < 100 {
+            blocks.move_some();
+            rounds += 1;
+        }
+        assert!((4..10).contains(&rounds), "{rounds} rounds");
+        blocks.check();
     }
 
     #[test]

@@ -475,9 +475,10 @@ impl Entries {
     }
 
     /// Adds bytes behind a value that has a block, which grows in place where there is room.
-    pub fn append_to_block(&mut self, address: Address, addition: &[u8]) {
+    /// Returns how many were copied where there is none.
+    pub fn append_to_block(&mut self, address: Address, addition: &[u8]) -> usize {
         debug_assert!(self.has_block(address));
-        self.blocks.append(self.block(address), addition);
+        self.blocks.append(self.block(address), addition)
     }
 
     /// Whether the entry has a block.

@@ -12,7 +12,8 @@
 //! It does not know which runs are in use: their users do.
 //!
 //! Invariants: no run crosses the end of a region; each page is in use, warm or cold; no cold page
-//! is resident; between calls no more is warm than its share.
+//! is resident; between calls no more is warm than its share, unless the round has given back all
+//! that it may: one log entry may remove gigabytes, and the system takes them at some in a second.
 
 #[cfg(test)]
 mod tests;
@@ -33,6 +34,8 @@ const WARM_SHARE: u32 = 16;
 const SHORT_RUNS_MAX: usize = 8;
 /// Pages that are given back with one call although fewer would do.
 const STEP_PAGES: u32 = 256;
+/// Pages that are given back in one [round](super::compaction), which takes some milliseconds.
+const ROUND_PAGES_MAX: u32 = 4_096;
 /// Fewer new pages come as fast one by one, when they are written.
 const POPULATED_BYTES_MIN: usize = 4 * PAGE_BYTES;
 
@@ -143,6 +146,8 @@ pub(super) struct LongRuns {
     pages: u32,
     warm: FreeRuns,
     cold: FreeRuns,
+    /// Pages that were given back in this round.
+    given_pages: u32,
 }
 
 impl LongRuns {
@@ -206,19 +211,39 @@ impl LongRuns {
     /// Frees a run. It gives back a sixteenth more than that at most, and a step.
     pub fn release(&mut self, run: LongRun) {
         self.warm.add(run.range());
+        self.give_excess_back();
+    }
+
+    /// Whether more may be warm than its share, which the next rounds will give back.
+    pub fn is_behind(&self) -> bool {
+        self.given_pages >= ROUND_PAGES_MAX
+    }
+
+    /// Gives back some of what the last round has left.
+    #[inline]
+    pub fn begin_round(&mut self) {
+        let was_behind = self.is_behind();
+        self.given_pages = 0;
+        if was_behind {
+            self.give_excess_back();
+        }
+    }
+
+    fn give_excess_back(&mut self) {
         let warm_pages_max = self.warm_pages_max();
         for calls in 0.. {
             let excess = self.warm.pages.saturating_sub(warm_pages_max);
             let run = match calls {
-                _ if excess == 0 => None,
+                _ if excess == 0 || self.is_behind() => None,
                 ..SHORT_RUNS_MAX => self.warm.shortest(1),
                 _ => self.warm.longest(),
             };
             let Some(run) = run else { return };
-            let pages = (run.end - run.start).min(excess.max(STEP_PAGES));
+            let pages = (run.end - run.start).min(excess.clamp(STEP_PAGES, ROUND_PAGES_MAX));
             let Some(run) = self.warm.take(run, pages) else { return };
             self.give_back(run.clone());
             self.cold.add(run);
+            self.given_pages += pages;
         }
     }
 
@@ -275,7 +300,7 @@ impl LongRuns {
             end = run.end;
         }
         assert_eq!(end, self.pages);
-        assert!(self.warm.pages <= self.warm_pages_max(), "too much is warm");
+        assert!(self.is_behind() || self.warm.pages <= self.warm_pages_max(), "too much is warm");
     }
 
     fn used_pages(&self) -> u32 {

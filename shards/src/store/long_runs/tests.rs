@@ -33,6 +33,7 @@ impl Filled {
     fn remove(&mut self, place: usize) {
         let (run, bytes, letter) = self.live.remove(place);
         assert!(self.runs.bytes(run, bytes) == vec![letter; bytes]);
+        self.runs.begin_round();
         self.runs.release(run);
     }
 

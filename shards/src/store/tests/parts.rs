@@ -16,6 +16,22 @@ fn set(value: &[u8]) -> Operation<'_> {
 }
 
 #[test]
+fn a_value_that_has_to_move_in_order_to_grow_counts_for_its_length() {
+    let (value, more) = ([1; 20_000], &[2; 1_000][..]);
+    let extend = |end| Operation::Extend { end, value: more, create: false, version: Version(0) };
+    let behind = Operation::Overwrite { offset: value.len() as u32, value: more };
+    for growth in [extend(End::Back), extend(End::Front), behind] {
+        let mut bench = bench(ROOM);
+        for key in ["before", "key", "behind"] {
+            bench.apply(key, set(&value));
+        }
+        let before = bench.store.handled_bytes();
+        assert_eq!(bench.apply("key", growth).status, Status::Ok);
+        assert!(bench.store.handled_bytes() - before >= value.len() as u64, "{growth:?}");
+    }
+}
+
+#[test]
 fn a_part_of_a_value_of_any_length_changes_as_if_the_whole_had_been_written() {
     let mut random = Random(5);
     for round in 0..40 {
