@@ -38,6 +38,11 @@ impl Complaints {
         self.lines += 1;
         true
     }
+
+    /// A peer was accepted: that it is refused will be news again.
+    pub fn forget(&mut self, peer: Address) {
+        self.reasons.remove(&peer);
+    }
 }
 
 #[cfg(test)]
@@ -55,5 +60,7 @@ mod tests {
         let later = ["stranger", "stranger", "another"];
         let told = later.map(|reason| complaints.admit(peer(1_999), reason, 60));
         assert_eq!(told, [true, false, true]);
+        complaints.forget(peer(1_999));
+        assert!(complaints.admit(peer(1_999), "another", 60));
     }
 }

@@ -357,6 +357,7 @@ impl Shared {
             tracing::info!(peer = %to, "the peer has given the link up, and calls anew");
         }
         self.core_count_learned(to.node, cores);
+        self.complaints.borrow_mut().forget(to);
         let mut state = self.state.borrow_mut();
         let serial = state.peers.set_up(to, stream.clone(), incarnation);
         state.begin_input();
