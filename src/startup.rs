@@ -182,12 +182,12 @@ fn allow_connections(
     let of_others = DESCRIPTORS_PER_LINK_MAX * links + crate::control::HTTP_CONNECTIONS_MAX as u64;
     let of_others = of_others.min((files - own) / 4 * 3);
     let shared = usize::try_from(files - own - of_others).unwrap_or(usize::MAX);
-    // Strangers have what clients leave, and a share in any event.
-    let (cores, links) = (usize::from(cores), links as usize);
-    let of_strangers =
-        shared.saturating_sub(connections).max(shared / STRANGERS_SHARE).min(cores * SEATS_MAX);
-    // Nodes are strangers at first, and all may come at once. Their descriptors are counted above.
-    let stranger_seats = (of_strangers.max(2 * links) / cores).clamp(STRANGER_SEATS_MIN, SEATS_MAX);
+    // Strangers have what clients leave, and a share in any event. Nodes are strangers at first,
+    // all may come at once, and half of few seats are for those who leave.
+    let (cores, of_nodes) = (usize::from(cores), (2 * links as usize).min(shared / 2));
+    let of_strangers = shared.saturating_sub(connections).max(shared / STRANGERS_SHARE);
+    let of_strangers = of_strangers.max(of_nodes).min(cores * SEATS_MAX);
+    let stranger_seats = (of_strangers / cores).max(STRANGER_SEATS_MIN);
     let room = shared - of_strangers;
     if room < connections {
         tracing::warn!(
@@ -363,19 +363,19 @@ mod tests {
         assert_eq!(allowed(1_024, 10_000).expect("some room"), 1_024 - 192 - 128 - 44);
         assert!(allowed(192, 10_000).is_err());
         let beside_links = |files| allow_connections(files, 64, 3, 1 << 20).map(|a| a.connections);
-        assert_eq!(beside_links(65_536).expect("room"), 65_536 - 65 * 64 - 24_576 - 128 - 2_292);
-        assert_eq!(beside_links(65 * 64 + 400).expect("some room"), 94);
+        assert_eq!(beside_links(65_536).expect("room"), 65_536 - 65 * 64 - 24_576 - 128 - 16_384);
+        assert_eq!(beside_links(65 * 64 + 400).expect("some room"), 50);
     }
 
     #[test]
     fn strangers_at_the_peer_ports_have_no_descriptor_of_anybody_else() {
-        for (files, cores) in [(1_024, 2), (4_096, 4), (20_000, 16), (524_288, 16)] {
+        for (files, cores) in [(1_024, 2), (4_096, 4), (4_096, 16), (20_000, 16), (524_288, 16)] {
             let allowed = allow_connections(files, cores, 3, 10_000).expect("room");
             let (count, links) = (usize::from(cores), 2 * usize::from(cores).pow(2));
             let others = 64 * (1 + count) + 3 * links + crate::control::HTTP_CONNECTIONS_MAX;
             let all = others + allowed.connections + count * allowed.stranger_seats;
             assert!(all as u64 <= files, "{all} of {files}");
-            assert!(allowed.stranger_seats >= 2 * links / count);
+            assert!(allowed.stranger_seats > links / count);
             assert_eq!(allowed.stranger_seats == SEATS_MAX, files == 524_288);
         }
     }

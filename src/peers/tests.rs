@@ -55,9 +55,10 @@ fn an_idle_link_outlasts_the_loss_of_a_packet() {
                 }
             };
             with_deadline(BULK_DEADLINE, probes_leave(0)).await.expect("a probe");
+            let was_lost = unanswered_probes(&near) == Some(1);
             far.detach_filter().expect("no filter");
             with_deadline(BULK_DEADLINE, probes_leave(1)).await.expect("the next, or the end");
-            if !link.has_hung_up() {
+            if was_lost && !link.has_hung_up() {
                 return;
             }
         }
