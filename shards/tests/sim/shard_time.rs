@@ -232,11 +232,18 @@ fn write_for_ever(stage: &mut Stage) {
 
 /// Shard time is the world's, to within a tenth of a second.
 fn check_on_time(context: &str, stage: &mut Stage, node: u16) {
+    let late = lateness(context, stage, node);
+    assert!(late <= 100 * MILLI, "{context}: {late} ns late");
+}
+
+/// For how long a key is still seen behind its absolute deadline.
+fn lateness(context: &str, stage: &mut Stage, node: u16) -> u64 {
     write(stage, node, 3_600 * SECOND);
     let (written, away) = (stage.world.now, SECOND);
     expire_at(stage, node, Millis(stage.world.wall_ms() + away / MILLI));
     let (seen, gone) = life_of(stage, node, written, away);
-    assert!(gone + GRAIN_NS >= away && seen <= away + 100 * MILLI, "{context}: {seen}, {gone} ns");
+    assert!(gone + GRAIN_NS >= away, "{context}: gone after {gone} ns");
+    seen.saturating_sub(away)
 }
 
 #[test]
@@ -279,6 +286,20 @@ fn a_failover_loses_no_time() {
     stage.world.crash(NodeId(1), Loss::Everything);
     stage.pass(2 * SECOND).expect("no violation");
     check_on_time("behind a crash", &mut stage, 2);
+}
+
+#[test]
+fn each_change_of_leaders_loses_a_trip_and_a_millisecond_at_most() {
+    const CHANGES: u64 = 300;
+    let mut stage = settled(&[]);
+    for (from, to) in [(1, 2), (2, 3), (3, 1)].into_iter().cycle().take(CHANGES as usize) {
+        write(&mut stage, from, 3_600 * SECOND);
+        hand_over(&mut stage, from, to);
+        stage.pass(20 * MILLI).expect("no violation");
+    }
+    let late = lateness("behind many changes", &mut stage, 1);
+    println!("{CHANGES} changes have lost {} ms", late / MILLI);
+    assert!(late <= CHANGES * (quiet().delay_min + quiet().delay_mean + GRAIN_NS));
 }
 
 #[test]
