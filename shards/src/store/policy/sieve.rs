@@ -6,6 +6,10 @@
 //! mark, once for each round of the hand, and recency costs next to nothing to replicate. What is
 //! used once goes soon, wherever the popular entries stand: a scan does not flush them.
 //!
+//! The other side of that: once the hand has come to the keys that were written in its round, it
+//! moves on only as these are used. If none is, new keys evict each other for ever, in as much room
+//! as the round had found unused.
+//!
 //! After [`MARKS_TAKEN_MAX`] marks the hand evicts whatever comes next. The algorithm has no such
 //! bound, and where every entry is marked one write would pay for a walk along all of them. It is
 //! a bound for each victim, and a long value may evict thousands.
