@@ -178,12 +178,13 @@ fn allow_connections(
             "`ulimit -n` may not do for the links to other nodes, which would break then: raise it"
         );
     }
-    // That is a guess and the worst case, so clients keep a quarter in any event.
+    // That is a guess and the worst case, so clients and strangers keep a quarter in any event.
     let of_others = DESCRIPTORS_PER_LINK_MAX * links + crate::control::HTTP_CONNECTIONS_MAX as u64;
     let of_others = of_others.min((files - own) / 4 * 3);
     let shared = usize::try_from(files - own - of_others).unwrap_or(usize::MAX);
     // Strangers have what clients leave, and a share in any event. Nodes are strangers at first,
-    // all may come at once, and half of few seats are for those who leave.
+    // all may come at once, and half of few seats are for those who leave. Where even that is more
+    // than half, some nodes send each other away, and call again.
     let (cores, of_nodes) = (usize::from(cores), (2 * links as usize).min(shared / 2));
     let of_strangers = shared.saturating_sub(connections).max(shared / STRANGERS_SHARE);
     let of_strangers = of_strangers.max(of_nodes).min(cores * SEATS_MAX);

@@ -34,7 +34,7 @@ const WARM_SHARE: u32 = 16;
 const SHORT_RUNS_MAX: usize = 8;
 /// Pages that are given back with one call although fewer would do.
 const STEP_PAGES: u32 = 256;
-/// Pages that are given back in one [round](super::compaction), which takes some milliseconds.
+/// Pages behind which a [round](super::compaction) gives no more back: some milliseconds' worth.
 const ROUND_PAGES_MAX: u32 = 4_096;
 /// Fewer new pages come as fast one by one, when they are written.
 const POPULATED_BYTES_MIN: usize = 4 * PAGE_BYTES;
