@@ -343,7 +343,7 @@ impl Store {
     #[inline]
     pub fn free_some(&mut self) {
         // Only now are pages sparse: a search that their removal paid for would find them full.
-        let gone_bytes = self.retired.free_some();
+        let gone_bytes = self.retired.free_some(self.bytes);
         self.entries.note_collection_change(gone_bytes);
     }
 

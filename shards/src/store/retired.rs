@@ -20,6 +20,11 @@ const FREED_AT_ONCE: usize = 64;
 /// waits, and a share of all: so freeing keeps up, however many collections are removed.
 const SEGMENTS_FREED_AT_ONCE: usize = 1_024;
 const SEGMENTS_SHARE: usize = 16;
+/// And one for so many bytes by which the store has grown, up to some milliseconds' worth. Flushed
+/// collections go in no order, so that their pages are free only when nearly all have gone: that
+/// has to be long before a load has filled the store again.
+const GROWN_BYTES_PER_SEGMENT: u64 = 64;
+const SEGMENTS_FOR_GROWTH_MAX: u64 = 16 << 10;
 
 /// Whole stores that belong to no replica any more, or never did.
 #[derive(Debug, Default)]
@@ -43,7 +48,7 @@ impl Remains {
 
     /// Frees some.
     pub fn free_some(&mut self) {
-        self.0.free_some();
+        self.0.free_some(0);
     }
 }
 
@@ -58,6 +63,8 @@ pub(super) struct Retired {
     collections: VecDeque<Segmented>,
     /// and those that went with a flush.
     flushed: VecDeque<Collections>,
+    /// What the store counted for when some was last freed.
+    store_bytes: u64,
 }
 
 impl Retired {
@@ -104,12 +111,14 @@ impl Retired {
         self.waiting() == 0 && self.collections.is_empty() && self.flushed.is_empty()
     }
 
-    /// Frees some. Returns what the collections counted for of which nothing is left now.
-    pub fn free_some(&mut self) -> u64 {
+    /// Frees some, for a store that counts for `store_bytes`. Returns what the collections counted
+    /// for of which nothing is left now.
+    pub fn free_some(&mut self, store_bytes: u64) -> u64 {
         if self.is_empty() {
             return 0;
         }
-        let collection_bytes = self.free_collections();
+        let former_bytes = std::mem::replace(&mut self.store_bytes, store_bytes);
+        let collection_bytes = self.free_collections(store_bytes.saturating_sub(former_bytes));
         let mut budget = FREED_AT_ONCE * self.waiting();
         while let Some(entries) = self.entries.front_mut().filter(|_| budget > 0) {
             let freed = entries.tear_down(budget);
@@ -135,10 +144,13 @@ impl Retired {
         collection_bytes
     }
 
-    fn free_collections(&mut self) -> u64 {
+    fn free_collections(&mut self, grown_bytes: u64) -> u64 {
         let waiting: usize = self.collections.iter().map(|one| one.segment_counts()[0]).sum();
         let share = (waiting / SEGMENTS_SHARE).min(SEGMENTS_FREED_AT_ONCE * self.collections.len());
         let (mut budget, mut gone_bytes) = (SEGMENTS_FREED_AT_ONCE.max(share), 0);
+        if !self.flushed.is_empty() {
+            budget += (grown_bytes / GROWN_BYTES_PER_SEGMENT).min(SEGMENTS_FOR_GROWTH_MAX) as usize;
+        }
         while budget > 0 {
             let Some(collection) = self.collections.front_mut() else {
                 let Some(flushed) = self.flushed.front_mut() else { break };

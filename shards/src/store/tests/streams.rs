@@ -77,6 +77,24 @@ fn a_stream_without_entries_is_one_all_the_same() {
 }
 
 #[test]
+fn flushed_streams_are_freed_before_long_values_have_taken_half_of_their_room() {
+    let mut bench = super::stages::bench(64 << 20);
+    let append = call(of(Action::Append), &[b"", b"", b"field", b"value"]);
+    for number in 0..40_000 {
+        bench.apply_unchecked(&number.to_string(), Operation::Change { call: &append });
+    }
+    let (flushed_bytes, value) = (bench.store.bytes(), vec![1; 1 << 20]);
+    bench.apply_unchecked("", Operation::Flush);
+    let (write, mut writes) = (Operation::Overwrite { offset: 0, value: &value }, 0);
+    while bench.store.retired.free_some(bench.store.bytes()) > 0 {
+        assert_eq!(bench.apply_unchecked(&writes.to_string(), write).status, Status::Ok);
+        writes += 1;
+    }
+    let bytes = bench.store.bytes();
+    assert!(writes > 2 && bytes < flushed_bytes / 2, "{bytes} of {flushed_bytes} bytes");
+}
+
+#[test]
 fn a_stream_fills_its_shard_and_trimming_makes_room_again() {
     let mut bench = Bench::new(60_000);
     let mut added = 0;
