@@ -97,3 +97,14 @@ pub(super) fn change(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>
 pub(super) fn read(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>) {
     run(execution, arguments, false);
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_field_may_begin_at_the_last_bit_that_redis_allows() {
+        assert!(parse_field(b"u8", b"4294967295").is_ok());
+        assert_eq!(parse_field(b"u8", b"4294967296"), Err(INVALID_OFFSET));
+    }
+}

@@ -50,6 +50,7 @@ fn an_idle_link_outlasts_the_loss_of_a_packet() {
             far.attach_filter(&[SockFilter::new(RETURN, 0, 0, 0)]).expect("a filter");
             link.give_up_after(SILENCE_DEADLINE).expect("a deadline");
             let probes_leave = async |count| {
+                // The kernel wakes nobody for a probe, so its count is polled.
                 while unanswered_probes(&near) == Some(count) {
                     sleep(Duration::from_millis(50)).await;
                 }
@@ -58,7 +59,7 @@ fn an_idle_link_outlasts_the_loss_of_a_packet() {
             let was_lost = unanswered_probes(&near) == Some(1);
             far.detach_filter().expect("no filter");
             with_deadline(BULK_DEADLINE, probes_leave(1)).await.expect("the next, or the end");
-            if was_lost && !link.has_hung_up() {
+            if was_lost && unanswered_probes(&near) == Some(0) {
                 return;
             }
         }
