@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use glommio::{GlommioError, LocalExecutorBuilder, Placement};
 use pin_project_lite::pin_project;
+use rustix::thread::{CpuSet, sched_setaffinity};
 
 use super::interrupts::Interrupts;
 use super::time_slice::ask_for_short_slices;
@@ -67,12 +68,9 @@ pub struct ExecutorSettings {
 /// Why an executor could not start, or how it ended.
 #[derive(Debug, thiserror::Error)]
 pub enum ExecutorError {
-    /// It was asked to run on a CPU that this machine does not have.
-    #[error("CPU {0} does not exist")]
-    NoSuchCpu(usize),
-    /// It is to be pinned, and the kernel does not tell which CPUs there are.
-    #[error("/sys does not tell of the CPUs ({0}): mount it, or start with `--pin float`")]
-    NoTopology(String),
+    /// The kernel does not let it stay on this CPU.
+    #[error("it cannot be pinned to CPU {0} ({1}): choose other `--cpus`, or `--pin float`")]
+    NotPinned(usize, io::Error),
     /// The kernel refused something it needs.
     #[error("the executor cannot run: {0}")]
     Failed(String),
@@ -80,12 +78,7 @@ pub enum ExecutorError {
 
 impl<T> From<GlommioError<T>> for ExecutorError {
     fn from(error: GlommioError<T>) -> Self {
-        match error {
-            GlommioError::BuilderError(glommio::BuilderErrorKind::NonExistentCpus { cpu }) => {
-                ExecutorError::NoSuchCpu(cpu)
-            }
-            other => ExecutorError::Failed(other.to_string()),
-        }
+        ExecutorError::Failed(error.to_string())
     }
 }
 
@@ -107,8 +100,7 @@ impl<T: Send + 'static> ExecutorThread<T> {
 /// Starts a thread with an executor and runs on it what `main` makes.
 ///
 /// # Errors
-/// If the thread cannot be started, or not be pinned. What fails on the thread itself is told by
-/// [`ExecutorThread::join`].
+/// If the thread cannot be started. What fails on it is told by [`ExecutorThread::join`].
 pub fn start_executor<M, F, T>(
     settings: &ExecutorSettings,
     main: M,
@@ -119,10 +111,6 @@ where
     T: Send + 'static,
 {
     let failed = |error: io::Error| ExecutorError::Failed(error.to_string());
-    if settings.cpu.is_some() {
-        // The executor would panic.
-        glommio::CpuSet::online().map_err(|error| ExecutorError::NoTopology(error.to_string()))?;
-    }
     let settings = settings.clone();
     let thread = std::thread::Builder::new().name(settings.name.clone()).stack_size(STACK_BYTES);
     let handle = thread.spawn(move || {
@@ -130,8 +118,10 @@ where
         if let Err(error) = ask_for_short_slices() {
             tracing::debug!(%error, "the kernel lets this core run in slices of its own choice");
         }
-        let placement = settings.cpu.map_or(Placement::Unbound, Placement::Fixed);
-        let executor = LocalExecutorBuilder::new(placement)
+        if let Some(cpu) = settings.cpu {
+            pin_to(cpu).map_err(|error| ExecutorError::NotPinned(cpu, error))?;
+        }
+        let executor = LocalExecutorBuilder::new(Placement::Unbound)
             .io_memory(IO_MEMORY_BYTES)
             .ring_depth(RING_PLACES)
             .preempt_timer(POLL_INTERVAL)
@@ -144,6 +134,17 @@ where
         Ok(executor.run(Counted { future: main }))
     });
     handle.map(ExecutorThread).map_err(failed)
+}
+
+/// Keeps this thread on one CPU. The executor would first look for that in `/sys`, which a
+/// container may lack, or have with other numbers than the kernel's.
+fn pin_to(cpu: usize) -> io::Result<()> {
+    if cpu >= CpuSet::MAX_CPU {
+        return Err(io::ErrorKind::InvalidInput.into());
+    }
+    let mut cpus = CpuSet::new();
+    cpus.set(cpu);
+    Ok(sched_setaffinity(None, &cpus)?)
 }
 
 /// Whether the main task has ended. Whoever could go on for ever ends then, too.
@@ -221,4 +222,25 @@ pub fn on_an_executor<F: Future<Output = ()> + 'static>(test: impl FnOnce() -> F
     let end = ended.recv_timeout(Duration::from_secs(30));
     assert_eq!(end, Err(flume::RecvTimeoutError::Disconnected), "the test waits for ever");
     thread.join().expect("the test holds");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::cpus::available;
+
+    #[test]
+    fn an_executor_runs_on_its_cpu_alone_or_says_that_it_cannot() {
+        let run_on = |cpu| {
+            let settings = ExecutorSettings { name: "test".to_owned(), cpu };
+            start_executor(&settings, || async { available() }).expect("a thread").join()
+        };
+        let all = available();
+        assert_eq!(run_on(None).expect("an executor"), all);
+        assert_eq!(run_on(all.last().copied()).expect("an executor"), all[all.len() - 1..]);
+        for absent in [CpuSet::MAX_CPU - 1, CpuSet::MAX_CPU] {
+            let outcome = run_on(Some(absent));
+            assert!(matches!(outcome, Err(ExecutorError::NotPinned(..))), "{outcome:?}");
+        }
+    }
 }
