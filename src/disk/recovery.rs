@@ -166,11 +166,12 @@ fn read_layout(
                 log: identity(engine, layout, core),
                 ..engine.clone()
             };
-            scope.spawn(move || read_log(&layout.core(core), &config))
+            let thread = std::thread::Builder::new();
+            thread.spawn_scoped(scope, move || read_log(&layout.core(core), &config))
         };
         let threads: Vec<_> = (0..layout.cores).map(read).collect();
         let ended = |_| Err(io::Error::other("the thread that reads the log ended early"));
-        threads.into_iter().map(|thread| thread.join().unwrap_or_else(ended)).collect()
+        threads.into_iter().map(|thread| thread?.join().unwrap_or_else(ended)).collect()
     });
     let mut logs = Vec::new();
     let mut log_bytes = 0;

@@ -143,25 +143,24 @@ impl SegmentFiles {
     }
 
     /// Makes the segment `number` ready to be written, with `bytes` bytes, unless it is, and
-    /// returns its path. An existing file of another length is replaced. `blocks` counts only where
-    /// there is no spare, and not for a longer segment: that is made for one write, which waits.
+    /// returns its path. An existing file of another length is replaced, and those behind it go.
+    /// `blocks` counts only where there is no spare, and not for a longer segment: that is made for
+    /// one write, which waits.
     ///
     /// # Errors
     /// If the file cannot be made; see [`is_full`].
     pub fn provide(&mut self, number: u64, bytes: u64, blocks: Blocks) -> io::Result<PathBuf> {
         let segment = SegmentName::new(&self.directory, number, bytes);
         let path = segment.path.clone();
-        match self.segments.remove(&number) {
-            Some(known) if known == segment => {
-                self.segments.insert(number, known);
-                return Ok(path);
-            }
-            // It was made ahead of need and nothing was written into it.
-            Some(other) => {
-                fs::remove_file(other.path)?;
-                sync_directory(&self.directory)?;
-            }
-            None => {}
+        if self.segments.get(&number) == Some(&segment) {
+            return Ok(path);
+        }
+        // These were made ahead of need, and nothing was written into them. A crash may have left
+        // two, and the later one alone would tell of a segment that is missing.
+        while let Some(last) = self.segments.last_entry().filter(|last| *last.key() >= number) {
+            remove_unless_gone(&last.get().path)?;
+            sync_directory(&self.directory)?;
+            last.remove();
         }
         if bytes != self.segment_bytes || !self.rename_spare(&path)? {
             let blocks = if bytes > self.segment_bytes { Blocks::Reserved } else { blocks };
@@ -440,6 +439,18 @@ mod tests {
         assert_eq!(files.release(2).expect("a release"), 1);
         assert_eq!((files.segments(), files.spares()), (1, 0));
         assert_eq!(names(directory.path()), ["0000000002-65536.log"]);
+    }
+
+    #[test]
+    fn a_segment_that_cannot_be_replaced_leaves_no_gap_in_the_numbers() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut files = open(directory.path());
+        for number in 1..=3 {
+            files.provide(number, BYTES, Blocks::Reserved).expect("room");
+        }
+        fs::create_dir(directory.path().join(INCOMPLETE)).expect("an obstacle");
+        files.provide(2, 3 * BYTES, Blocks::Reserved).expect_err("it cannot be made");
+        assert_eq!(names(directory.path()), ["0000000001-65536.log", INCOMPLETE]);
     }
 
     #[test]

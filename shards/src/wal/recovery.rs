@@ -222,8 +222,13 @@ pub fn read_fetching<'a>(
         let goes_on = segments.get(place + 1).and_then(|next| frame_at(next, 0, log.watermark));
         let goes_on_with = goes_on.map(|frame| frame.sequence);
         read_segment(identity, segment, goes_on_with, &mut expected, &mut log)?;
-        // No number is passed over, not by a restart either. Behind the first frame its sequence
-        // would tell.
+        // No number is passed over, not by a restart either. If the segment that is gone had the
+        // last frames, nothing else tells of them.
+        if let Some(next) = segments.get(place + 1).filter(|next| next.number - segment.number > 1)
+        {
+            return damaged(format!("segment {} is missing", next.number - 1));
+        }
+        // Behind the first frame the sequence would tell.
         if expected.is_none() && goes_on_with.is_some() {
             return damaged(format!(
                 "segment {} holds no frame, and the next does",

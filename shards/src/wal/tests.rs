@@ -394,6 +394,19 @@ fn misdirected_lost_and_shortened_parts_are_damage() {
 }
 
 #[test]
+fn a_newest_segment_that_is_gone_is_damage_where_the_one_made_ahead_is_there() {
+    let (mut play, (last, _)) = sealed_log();
+    let mut writer = Writer::resume(IDENTITY, SEGMENT, &play.files.read().expect("a sound log"));
+    writer.replica(ShardId(0), &member());
+    pump(&mut writer, &mut play.files, 1);
+    play.files.0.insert(last + 2, vec![0; SEGMENT as usize]);
+    assert!(play.files.read().is_ok());
+    play.files.0.remove(&(last + 1)).expect("a segment for each life");
+    let missing = ReadError::Damaged(format!("segment {} is missing", last + 1));
+    assert_eq!(play.files.read().err(), Some(missing));
+}
+
+#[test]
 fn an_oldest_segment_of_which_nothing_is_left_is_damage() {
     let mut writer = Writer::resume(IDENTITY, SEGMENT, &Recovered::default());
     let mut files = Files::default();
