@@ -151,8 +151,8 @@ impl Core {
         }
     }
 
-    /// Takes a Raft message; one that shows that the replica has forgotten something ends its
-    /// service.
+    /// Takes a Raft message; one that shows that the replica has forgotten something, or that the
+    /// others have, ends its service.
     pub(super) fn take_raft(
         &mut self,
         now: Now,
@@ -167,6 +167,14 @@ impl Core {
             self.with_replica(shard, outputs, |replica, courier| {
                 replica.quarantine(now.monotonic, finding, courier)
             });
+            self.mark_dirty(shard);
+        } else if let Some(index) = replica.contradicted_at(from, &message) {
+            // It is not rebuilt: no other replica has those writes (ADR 100).
+            let reason = format!(
+                "its leader, node {from}, lacks the committed entry {index}: nodes have lost what \
+                 they had acknowledged, as where old copies of data directories were put back"
+            );
+            self.with_replica(shard, outputs, |replica, courier| replica.stop(reason, courier));
             self.mark_dirty(shard);
         } else {
             let is_answer = is_answer(&message);

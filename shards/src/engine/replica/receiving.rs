@@ -68,6 +68,33 @@ impl Replica {
         true
     }
 
+    /// Where a leader has committed another entry than this replica, which Raft rules out unless
+    /// voters have lost their logs. What the leader has not committed proves nothing: a replica can
+    /// learn of a commit without its term, and then hear a former leader.
+    pub fn contradicted_at(&self, from: NodeId, message: &Message) -> Option<Index> {
+        let (raft, log) = (&self.raw.raft, &self.raw.raft.raft_log);
+        let is_of_a_leader = message.msg_type() == MessageType::MsgAppend
+            && message.to == self.me.0
+            && ReplicaId(message.from).node() == from
+            && message.term >= raft.term;
+        let committed = log.committed.min(message.commit);
+        if !is_of_a_leader || message.index > committed || self.stopped.is_some() {
+            return None;
+        }
+        let known = |index| log.term(index).ok().filter(|&term| term != 0);
+        // Of entries that are no longer kept it is known that their terms were not later.
+        let differs = |index, term| match known(index) {
+            Some(own) => term != own,
+            None => known(log.committed).is_some_and(|latest| term > latest),
+        };
+        let entries = message.entries.iter().map(|entry| (entry.index, entry.term));
+        let mut positions = std::iter::once((message.index, message.log_term)).chain(entries);
+        // A leader names term zero for an entry that it no longer keeps.
+        let found = positions
+            .find(|&(index, term)| index <= committed && term != 0 && differs(index, term));
+        found.map(|(index, _)| Index(index))
+    }
+
     /// Notes that the node of this replica has said something.
     pub(super) fn note_heard(&mut self, id: u64) {
         if let Some(rank) = self.rank_of(id) {
@@ -188,5 +215,39 @@ impl Replica {
             self.staged = Some(Staged { index, formation, store: Box::new(store) });
         }
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft::eraftpb::Entry;
+
+    use super::super::tests::{journal_in_memory, member, message, now, with_courier};
+    use super::*;
+
+    #[test]
+    fn only_a_leader_of_now_that_differs_in_what_is_committed_contradicts_a_replica() {
+        let append = |term, (index, log_term), terms: &[u64]| {
+            let entry = |(&term, index)| Entry { index, term, ..Entry::default() };
+            let entries = terms.iter().zip(index + 1..).map(entry).collect();
+            Message { index, log_term, entries, commit: 4, ..message(MessageType::MsgAppend, term) }
+        };
+        let mut replica = member();
+        let first = Message { commit: 3, ..append(3, (1, 1), &[2, 3, 3]) };
+        assert!(replica.receive(NodeId(2), first, Bytes::new()));
+        with_courier(|courier| _ = replica.end_turn(now(), &mut journal_in_memory(), courier));
+        for (message, index) in [
+            (append(4, (1, 1), &[2, 3, 4]), None),
+            (append(4, (2, 0), &[]), None),
+            (append(4, (4, 4), &[]), None),
+            (append(2, (2, 2), &[2]), None),
+            (Message { commit: 2, ..append(4, (2, 2), &[2]) }, None),
+            (append(4, (2, 2), &[2]), Some(3)),
+            (append(4, (1, 1), &[4, 4]), Some(2)),
+            (append(4, (3, 4), &[]), Some(3)),
+        ] {
+            let found = replica.contradicted_at(NodeId(2), &message);
+            assert_eq!(found, index.map(Index), "{message:?}");
+        }
     }
 }

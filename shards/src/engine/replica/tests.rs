@@ -54,7 +54,7 @@ pub(super) fn journal_in_memory() -> Journal {
 }
 
 /// What node 2 says, with a long entry behind the formation.
-fn message(msg_type: MessageType, term: u64) -> Message {
+pub(super) fn message(msg_type: MessageType, term: u64) -> Message {
     let entry = Entry { index: 2, term: 1, data: vec![7; 100], ..Entry::default() };
     let mut message = Message { from: id(2).0, to: id(1).0, term, ..Message::default() };
     (message.index, message.log_term, message.entries) = (1, 1, vec![entry]);
