@@ -15,6 +15,7 @@ use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use shards::ids::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -31,6 +32,15 @@ const ANSWER_BYTES_MAX: usize = 32 << 20;
 /// How long it may take to connect. Behind it nothing has been asked, so that who has more time
 /// can ask elsewhere.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(3);
+
+/// The header field in which a node names whom it means to ask. Another cluster may have a node at
+/// the address of a member, and with the same password or none would be believed.
+pub const ADDRESSEE_FIELD: &str = "coracle-addressee";
+
+/// What that field has for a member of the cluster.
+pub fn addressee(config: &NodeConfig, node: NodeId) -> String {
+    format!("{}/{node}", config.cluster)
+}
 
 /// Why there is no answer.
 #[derive(Debug, thiserror::Error)]
@@ -99,6 +109,8 @@ pub struct Caller {
     is_lenient: bool,
     /// Whether he proves that he knows the password, and never says it.
     is_node: bool,
+    /// Whom he expects at the address of each member.
+    addressees: Arc<BTreeMap<IpAddr, String>>,
     /// What each member has last named. To be refused first each time would double the trips, which
     /// are too many for a distant node then.
     challenges: Arc<Mutex<BTreeMap<SocketAddr, u64>>>,
@@ -128,7 +140,11 @@ impl Caller {
     /// A node with this configuration.
     pub fn node(config: &NodeConfig) -> Self {
         let certificates = config.certificates.as_ref();
+        let members = config.members.iter();
         Caller {
+            addressees: Arc::new(
+                members.map(|(&id, &host)| (host, addressee(config, id))).collect(),
+            ),
             passwords: config.passwords.clone(),
             trusted: certificates.map(|certificates| certificates.to_nodes.clone()),
             name: None,
@@ -229,6 +245,9 @@ impl Caller {
             .header(hyper::header::CONTENT_TYPE, "application/json");
         if let Some((field, value)) = shown {
             request = request.header(field, value);
+        }
+        if let Some(addressee) = self.addressees.get(&address.ip()) {
+            request = request.header(ADDRESSEE_FIELD, addressee);
         }
         let nonce = (self.is_node && self.passwords.are_required()).then(crate::startup::random);
         let nonce = nonce.transpose().map_err(|error| broken(&error))?;

@@ -27,7 +27,7 @@ use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 
 use super::collector::Collector;
-use super::fetch::Wire;
+use super::fetch::{ADDRESSEE_FIELD, Wire, addressee};
 use super::limits::{limits, set_limits};
 use super::messages::CoreReport;
 use super::proof::{
@@ -99,6 +99,7 @@ pub fn router(face: Arc<Face>) -> Router {
         .route("/v1/limits", get(show_limits).post(change_limits))
         .fallback(|| async { failure(StatusCode::NOT_FOUND, "no such page") })
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+        .layer(axum::middleware::from_fn_with_state(face.clone(), refuse_misdirected))
         .layer(axum::middleware::from_fn_with_state(face.clone(), let_in))
         .layer(axum::middleware::from_fn(within_deadline))
         .with_state(face)
@@ -242,6 +243,22 @@ async fn let_in(State(face): State<Arc<Face>>, request: Request, next: Next) -> 
     let scheme = [(header::WWW_AUTHENTICATE, "Bearer")];
     let challenge = [(CHALLENGE_FIELD, face.challenge.to_string())];
     (scheme, challenge, failure(StatusCode::UNAUTHORIZED, reason)).into_response()
+}
+
+/// What a node means for another one is neither done nor answered.
+async fn refuse_misdirected(
+    State(face): State<Arc<Face>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let config = face.collector.config();
+    let named = request.headers().get(ADDRESSEE_FIELD);
+    if named.is_none_or(|named| *named == addressee(config, config.node)) {
+        return next.run(request).await;
+    }
+    let reason =
+        format!("node {} of the cluster {:?} is at that address", config.node, config.cluster);
+    failure(StatusCode::MISDIRECTED_REQUEST, reason)
 }
 
 /// The request, if it is that of a node which knows the password.

@@ -199,6 +199,11 @@ struct Cluster {
 }
 
 fn cluster() -> Cluster {
+    cluster_with(|_| {})
+}
+
+/// The same with changes to the configuration of node 2.
+fn cluster_with(change: impl Fn(&mut NodeConfig)) -> Cluster {
     let placement = config(1, 7_480).placement();
     let leaders = (0..SHARDS).map(ShardId);
     let leaders = leaders.filter_map(|shard| Some((shard, placement.replicas(shard).next()?)));
@@ -206,7 +211,10 @@ fn cluster() -> Cluster {
         Arc::new(Mutex::new(Script { leaders: leaders.collect(), ..Script::default() }));
     let (port, listeners) = listeners();
     let start = |(node, listener)| {
-        let config = config(node, port);
+        let mut config = config(node, port);
+        if node == 2 {
+            change(Arc::make_mut(&mut config));
+        }
         let core = |core| play_core(config.clone(), CoreIndex(core), script.clone());
         let cores = (0..CORES).map(core).collect();
         let control = spawn(Signals::Ignore).expect("a control thread");
@@ -314,6 +322,19 @@ fn a_dead_node_leaves_its_shards_as_the_others_know_them() {
     assert_eq!(orphan.replicas[0].role, RoleView::Follower);
     let replicas: ReplicasView = cluster.view(1, "/v1/replicas");
     assert_eq!((view.unanswered, replicas.unanswered), (vec![2], vec![2]));
+}
+
+#[test]
+fn another_node_at_the_address_of_a_member_is_neither_believed_nor_told_to_act() {
+    let changes: [fn(&mut NodeConfig); 2] =
+        [|config| config.cluster = "another".into(), |config| config.node = NodeId(1)];
+    for change in changes {
+        let cluster = cluster_with(change);
+        assert_eq!(cluster.view::<ShardsView>(1, "/v1/shards").unanswered, [2]);
+        let (status, body) = cluster.post(1, "/v1/shards/1/transfer", r#"{"to":1}"#);
+        assert!(status == 421 && body.contains("is at that address"), "{status}: {body}");
+        assert_eq!(locked(&cluster.script).leaders[&ShardId(1)], NodeId(2));
+    }
 }
 
 #[test]
