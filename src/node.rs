@@ -128,7 +128,7 @@ pub fn run_with(
     let logs = match &data {
         Some(data) => recover(data, &config)?.cores.into_iter().map(Some).collect(),
         None => {
-            warn_of_small_memory(config.memory_bytes);
+            memory_limit::warn_unless_allowed(config.memory_bytes);
             (0..cores).map(|_| None).collect()
         }
     };
@@ -168,6 +168,14 @@ fn warn_of_settings(config: &NodeConfig) {
     if config.certificates.as_ref().is_some_and(|certificates| certificates.are_optional) {
         tracing::warn!("encryption is optional: who does without is let in");
     }
+    // Not an error: a proxy in front may pass from one family to the other.
+    if config.listens_in_another_family() {
+        tracing::warn!(
+            bind = %config.bind,
+            "this node's address among the members is of IPv6, and it listens on IPv4 alone: \
+             `--bind ::` listens on both"
+        );
+    }
     if config.value_bytes_max < GROWING_VALUE_BYTES_MIN {
         tracing::warn!(
             value_bytes_max = config.value_bytes_max,
@@ -205,22 +213,9 @@ fn recover(data: &DataDirectory, config: &NodeConfig) -> Result<NodeLogs, Startu
     );
     // The limits are replicated state, and may have been changed since the cluster was new.
     let memory_bytes = if logs.replicas() == 0 { config.memory_bytes } else { logs.limit_bytes() };
-    warn_of_small_memory(memory_bytes);
+    memory_limit::warn_unless_allowed(memory_bytes);
     warn_of_small_disk(&logs, config, memory_bytes);
     Ok(logs)
-}
-
-fn warn_of_small_memory(memory_bytes: u64) {
-    let allowed_bytes = memory_limit::allowed_bytes();
-    let needed_bytes = memory_bytes.saturating_add(memory_bytes / 2);
-    if allowed_bytes < needed_bytes {
-        tracing::warn!(
-            allowed_bytes,
-            needed_bytes,
-            "this process may not take the memory that a full cache needs, and all nodes would be \
-             killed at about the same time: give it more, or the cache less"
-        );
-    }
 }
 
 fn warn_of_small_disk(logs: &NodeLogs, config: &NodeConfig, memory_bytes: u64) {

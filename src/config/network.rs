@@ -4,7 +4,7 @@
 //! nothing to exchange and nothing that could be out of date. Where a port depends on a core of
 //! another node, the caller knows how many cores that node has from the peers' handshake.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use shards::ids::{CoreIndex, NodeId};
 
@@ -42,6 +42,21 @@ impl NodeConfig {
     /// Where this node listens for clients on all cores.
     pub fn data_listen_address(&self) -> SocketAddr {
         SocketAddr::new(self.bind, self.port)
+    }
+
+    /// Where this process reaches that itself. Who listens on `::` may have no IPv6 address.
+    pub fn own_data_address(&self) -> SocketAddr {
+        let is_ipv4 = self.host(self.node).is_some_and(|host| host.is_ipv4());
+        match self.bind.is_unspecified() && is_ipv4 {
+            true => SocketAddr::new(Ipv4Addr::LOCALHOST.into(), self.port),
+            false => self.data_listen_address(),
+        }
+    }
+
+    /// Whether the others call this node at an IPv6 address, and it listens at none.
+    pub fn listens_in_another_family(&self) -> bool {
+        let is_ipv6 = self.host(self.node).is_some_and(|host| host.to_canonical().is_ipv6());
+        is_ipv6 && self.bind.is_ipv4()
     }
 
     /// Where `core` of this node listens for clients of its own. The port exists: the

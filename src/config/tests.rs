@@ -224,6 +224,17 @@ fn a_node_must_be_one_of_its_members() {
 }
 
 #[test]
+fn who_listens_on_ipv4_alone_is_not_reached_at_an_address_of_ipv6() {
+    for (member, bind, is_other) in
+        [("fd00::1", "0.0.0.0", true), ("fd00::1", "::", false), ("10.0.0.1", "0.0.0.0", false)]
+    {
+        let (member, bind) = (format!("--members=1={member}"), format!("--bind={bind}"));
+        let config = flags(&[&member, &bind, "--insecure"]).expect("a valid configuration");
+        assert_eq!(config.listens_in_another_family(), is_other, "{member} {bind}");
+    }
+}
+
+#[test]
 fn exposing_a_node_takes_a_word() {
     refused(&["--members=1=10.1.2.3"], &["`members`", "--insecure", "--password-file"]);
     refused(&["--bind=0.0.0.0"], &["`bind`", "--insecure"]);

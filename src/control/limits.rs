@@ -18,6 +18,7 @@ use super::collector::{Collector, NodeReport, REUSE_TIME};
 use super::fetch::Wire;
 use super::view::{LimitsView, LimitsWish};
 use crate::core_loop::refusal::NO_ROOM;
+use crate::memory_limit;
 
 /// How long the shards may take to agree: longer than a request may wait.
 const AGREEMENT_DEADLINE: Duration = Duration::from_secs(5);
@@ -73,6 +74,17 @@ pub async fn limits(collector: &Collector) -> Result<LimitsView, LimitsError> {
     view(collector, &report).map_err(LimitsError::CoreSilent)
 }
 
+/// Warns if the limit was raised beyond what this process may take. Due every second or so.
+pub async fn check_memory(collector: &Collector) {
+    let report = collector.report().await;
+    // Not the sum, which would seem to be raised whenever a replica has been taken in.
+    let shard_bytes = report.replicas().map(|(_, status)| status.bytes_max).max().unwrap_or(0);
+    if shard_bytes > 0 && report.silent_cores().next().is_none() {
+        let replicas = report.replicas().count() as u64;
+        memory_limit::warn_unless_allowed(shard_bytes.saturating_mul(replicas));
+    }
+}
+
 /// The sums over all replicas, or a core that has not told its own.
 fn view(collector: &Collector, report: &NodeReport) -> Result<LimitsView, CoreIndex> {
     if let Some(core) = report.silent_cores().next() {
@@ -103,7 +115,7 @@ pub async fn set_limits(
         let reason = "nothing is to change: give `memory_bytes`, `eviction` or both";
         return Err(LimitsError::Refused(reason.to_owned()));
     }
-    let address = collector.config().data_listen_address();
+    let address = collector.config().own_data_address();
     // It may listen elsewhere than where others reach it.
     let config = collector.config();
     let host = config.host(config.node).unwrap_or(address.ip());

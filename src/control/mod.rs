@@ -36,6 +36,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::config::NodeConfig;
+use crate::net::listener::{Listener, Sharing};
 pub use http::CONNECTIONS_MAX as HTTP_CONNECTIONS_MAX;
 use messages::ControlRequest;
 
@@ -97,7 +98,8 @@ pub struct ControlOptions {
 /// the log of a node that runs.
 pub fn listen(config: &NodeConfig) -> Result<TcpListener, ControlError> {
     let address = config.http_listen_address();
-    TcpListener::bind(address).map_err(|source| ControlError::Listen { address, source })
+    let listener = Listener::bind(address, Sharing::Exclusive);
+    Ok(listener.map_err(|source| ControlError::Listen { address, source })?.into_socket().into())
 }
 
 /// The running control thread.
@@ -240,6 +242,7 @@ async fn run(
         loop {
             period.tick().await;
             face.collector.sample().await;
+            limits::check_memory(&face.collector).await;
             watch.look(&face.collector).await;
         }
     };

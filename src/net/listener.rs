@@ -38,6 +38,10 @@ impl Listener {
     /// If the address is in use or not this machine's.
     pub fn bind(address: SocketAddr, sharing: Sharing) -> io::Result<Self> {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+        if address.is_ipv6() {
+            // `::` is to mean all addresses, whatever the system's `bindv6only` says.
+            socket.set_only_v6(false)?;
+        }
         // Without it a restart fails for a minute on the closed connections of the last life.
         socket.set_reuse_address(true)?;
         if sharing == Sharing::BetweenCores {

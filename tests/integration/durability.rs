@@ -285,6 +285,57 @@ fn a_data_directory_has_one_owner_and_one_cluster() {
 }
 
 #[test]
+fn a_replica_with_writes_that_the_others_have_lost_says_so_and_keeps_them() {
+    let mut cluster = Cluster::start(Shape { shards: 1, ..shape() });
+    let term = |cluster: &Cluster| cluster.shards(1).and_then(|all| all[0]["term"].as_u64());
+    let copy_of = |directory: &Path| directory.with_extension("copy");
+    let restored = [1, 2].map(|node| cluster.data_path(node));
+    kill_all(&mut cluster);
+    for directory in &restored {
+        let mut copy = std::process::Command::new("cp");
+        assert!(copy.arg("-a").arg(directory).arg(copy_of(directory)).status().is_ok());
+    }
+    start_all(&mut cluster);
+    let keys = write_until(&mut cluster, "lost", 300, |_| {});
+    // A read from a replica waits until that has applied all writes.
+    let mut connection = cluster.resp(3, 7400);
+    assert!(connection.call(&[b"READONLY"]).expect("a reply").is_ok());
+    connection.call(&[b"GET", b"any"]).expect("a reply");
+    cluster.wait_until_leading(1, 0);
+    let last_term = term(&cluster).expect("a term");
+    assert!(cluster.terminate(3, DEADLINE));
+    kill_all(&mut cluster);
+    for directory in &restored {
+        std::fs::remove_dir_all(directory).expect("removed");
+        std::fs::rename(copy_of(directory), directory).expect("put back");
+    }
+    // Two histories with the same terms look like one.
+    while term(&cluster).is_none_or(|term| term <= last_term + 1) {
+        kill_all(&mut cluster);
+        [1, 2].into_iter().for_each(|node| cluster.start_node(node));
+        cluster.wait_until_ready();
+    }
+    cluster.start_node(3);
+    cluster.wait("node 3 tells of it", DEADLINE, || {
+        let log = std::fs::read_to_string(cluster.log_path(3)).unwrap_or_default();
+        log.contains("lacks the committed entry")
+            && cluster.http(3, "/readyz").is_some_and(|(_, why)| why.contains("has stopped"))
+    });
+    // What the documents advise where its history is the wanted one.
+    kill_all(&mut cluster);
+    restored.iter().for_each(|directory| std::fs::remove_dir_all(directory).expect("removed"));
+    (1..=3).for_each(|node| cluster.start_node(node));
+    cluster.wait("the shard goes on from node 3", DEADLINE, || {
+        let mut recover = std::process::Command::new(env!("CARGO_BIN_EXE_coracle"));
+        recover.args(["shards", "recover", "0", "--from=3", "--accept-data-loss", "--addr"]);
+        let output = recover.arg(cluster.address(3).to_string()).output();
+        output.expect("the binary runs").status.success()
+    });
+    cluster.wait_until_ready();
+    check(&cluster, 1, &keys);
+}
+
+#[test]
 fn a_node_that_cannot_tidy_its_log_says_so_and_never_that_it_serves() {
     let mut cluster = Cluster::start(Shape { nodes: 1, ..shape() });
     cluster.kill(1);
@@ -352,6 +403,38 @@ fn a_node_warns_of_memory_that_is_too_small_for_a_full_cache() {
         let log = std::fs::read_to_string(cluster.log_path(1)).expect("a log");
         assert_eq!(log.contains("may not take the memory"), is_too_small, "with {memory}: {log}");
     }
+}
+
+#[test]
+fn every_node_warns_when_the_limit_is_raised_beyond_its_memory() {
+    let cluster = Cluster::start(Shape { shards: 256, memory: "1GiB", ..Shape::default() });
+    let raised = cluster.resp(1, 7400).call(&[b"CONFIG", b"SET", b"maxmemory", b"3072gb"]);
+    assert!(raised.expect("a reply").is_ok());
+    cluster.wait("each has warned", DEADLINE, || {
+        let log = |node| std::fs::read_to_string(cluster.log_path(node)).unwrap_or_default();
+        (1..=3).all(|node| log(node).contains("may not take the memory"))
+    });
+}
+
+#[test]
+fn a_node_that_listens_on_all_addresses_of_ipv6_is_reached_by_ipv4_and_reaches_itself() {
+    let Some(mut cluster) = Cluster::start_apart(Shape { nodes: 1, ..Shape::default() }) else {
+        return;
+    };
+    assert!(cluster.terminate(1, DEADLINE));
+    let mut setting = std::process::Command::new("sh");
+    setting.args(["-c", "cd /proc/sys/net/ipv6 && echo 1 | tee bindv6only conf/all/disable_ipv6"]);
+    cluster.hosts().place(1, &mut setting);
+    if !setting.output().expect("a shell").status.success() {
+        return eprintln!("not tested: the kernel has no IPv6");
+    }
+    cluster.shape.extra.push("--bind=::".into());
+    cluster.start_node(1);
+    cluster.wait_until_ready();
+    let mut set = std::process::Command::new(env!("CARGO_BIN_EXE_coracle"));
+    set.args(["limits", "set", "--memory=80MiB", "--addr", &cluster.address(1).to_string()]);
+    let output = set.output().expect("the binary runs");
+    assert!(output.status.success(), "{output:?}");
 }
 
 #[test]
