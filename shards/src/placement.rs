@@ -94,6 +94,13 @@ impl Placement {
         self.replicas(shard).position(|replica| replica == node)
     }
 
+    /// Whether the successor of a leader of `shard` is the replica before it in rank, and not the
+    /// one behind it. That holds for the later half of the shards, so that two nodes share those of
+    /// one that is gone. Shards in a row lie on all cores, whereas every other one may not.
+    pub fn is_succeeded_backwards(&self, shard: ShardId) -> bool {
+        2 * u32::from(shard.0) >= u32::from(self.shards)
+    }
+
     /// Replicas on the node that holds most: what a node's memory is divided by.
     pub fn replicas_per_node_max(&self) -> u64 {
         let held = |node: &NodeId| {
@@ -146,6 +153,21 @@ mod tests {
         }
         assert_eq!(per_core.len(), 6);
         assert!(per_core.values().all(|&leaders| leaders == 5 || leaders == 6), "{per_core:?}");
+    }
+
+    #[test]
+    fn the_shards_of_each_node_have_their_successors_on_two_nodes_and_all_their_cores() {
+        for (nodes, cores) in [(3, 1), (3, 2), (3, 3), (3, 8), (5, 2), (4, 6)] {
+            let placement = placement(nodes, 4 * nodes * cores);
+            let mut inherited = std::collections::BTreeMap::new();
+            for shard in (0..placement.shards()).map(ShardId) {
+                let replicas: Vec<_> = placement.replicas(shard).collect();
+                let successor = replicas[1 + usize::from(placement.is_succeeded_backwards(shard))];
+                let way = (replicas[0], successor, placement.core(shard, cores));
+                *inherited.entry(way).or_insert(0) += 1;
+            }
+            assert!(inherited.values().all(|&shards| shards == 2), "{inherited:?}");
+        }
     }
 
     #[test]

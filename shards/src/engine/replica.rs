@@ -127,6 +127,7 @@ pub struct Replica {
     replication: usize,
     /// The nodes of the shard, the preferred leader first.
     nodes: Vec<NodeId>,
+    is_succeeded_backwards: bool,
     election_ticks: usize,
     formation: Option<Formation>,
     raw: RawNode<RaftLog>,
@@ -350,6 +351,7 @@ impl Replica {
             rank: nodes.iter().position(|&node| node == me.node()).unwrap_or(0),
             replication,
             nodes,
+            is_succeeded_backwards: config.placement.is_succeeded_backwards(shard),
             election_ticks,
             heap: config.heap,
             formation,

@@ -177,3 +177,20 @@ fn without_a_limit_a_slow_node_gets_its_shard_and_keeps_it() {
 fn leaders_that_give_way_for_next_to_nothing_keep_all_promises() {
     crate::sweep(100, |seed| Options { leader_delay_max: 1, ..Options::draw(seed) });
 }
+
+#[test]
+fn both_others_share_the_shards_of_a_node_that_falls_silent_or_stops() {
+    for (gone, is_stopping) in (1..=3).flat_map(|node| [(node, false), (node, true)]) {
+        let mut play = play(Options { shards: 12, ..quiet() });
+        play.stage.pass(5 * SECOND).expect("no promise is broken");
+        assert_eq!(led(&play), [4; 3]);
+        if is_stopping {
+            play.stage.world.mail(at(gone), None, Mail::Admin(AdminCommand::Drain));
+        } else {
+            play.stage.block(&[gone], &[1, 2, 3]);
+            play.stage.block(&[1, 2, 3], &[gone]);
+        }
+        play.stage.pass(3 * SECOND).expect("no promise is broken");
+        assert_eq!(led(&play), [1, 2, 3].map(|node| if node == gone { 0 } else { 6 }));
+    }
+}

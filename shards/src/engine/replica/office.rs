@@ -99,8 +99,8 @@ impl Replica {
 
     fn ranked_timeout_ticks(&self, is_draining: bool) -> usize {
         let distance = match self.last_leader_rank {
-            None => self.rank,
-            Some(leader) => match (self.rank + self.replication - leader) % self.replication {
+            None => self.steps_between(0, self.rank),
+            Some(leader) => match self.steps_between(leader, self.rank) {
                 0 => self.replication,
                 distance => distance,
             },
@@ -109,6 +109,12 @@ impl Replica {
         // It would serve nobody before it has applied all that it holds.
         let distance = distance + if self.is_late() { self.replication } else { 0 };
         self.election_ticks + 2 * distance
+    }
+
+    /// How far it is from one rank to another, in the direction in which leaders take over.
+    fn steps_between(&self, from: usize, to: usize) -> usize {
+        let (from, to) = if self.is_succeeded_backwards { (to, from) } else { (from, to) };
+        (to + self.replication - from) % self.replication
     }
 
     /// Before a tick of raft-rs. Followers answer a new leader behind a write of their logs, as
@@ -275,10 +281,12 @@ impl Replica {
         self.applies_in_time(id) && self.is_as_well_linked(id, courier.outbox)
     }
 
-    /// The other voters that could lead at once, by rank.
+    /// The other voters that could lead at once: the preferred leader, and those who succeed it.
     pub(super) fn successors(&self, avoid: &[NodeId]) -> impl Iterator<Item = u64> {
-        let others = self.nodes.iter().filter(|&&node| node != self.me.node());
-        others.filter(|node| !avoid.contains(node)).filter_map(|&node| self.caught_up_voter(node))
+        // From the first rank, the steps to a rank are also the rank behind so many steps.
+        let nodes = (0..self.replication).map(|steps| self.nodes[self.steps_between(0, steps)]);
+        let others = nodes.filter(|node| *node != self.me.node() && !avoid.contains(node));
+        others.filter_map(|node| self.caught_up_voter(node))
     }
 
     /// Asks raft-rs to hand the leadership to `id`, once that has all entries.
