@@ -52,11 +52,7 @@ impl Goal {
     /// That the server keeps up with the rate of this run.
     pub(crate) fn keeping_up(report: &Report) -> Goal {
         let of_trial_ns = report.measured_s * 1e9 * BACKLOG_SHARE_MAX;
-        // What a warm-up has left is answered within the trial, and makes up for as much.
-        let first = report.seconds.iter().find(|row| row.phase == "measured");
-        let warmup_ns = first.map_or(0.0, |row| row.start_s * 1e9);
-        let under_way_ns = (report.all.min_ns as f64 - warmup_ns).max(0.0);
-        let most = under_way_ns + BACKLOG_NS_MAX + of_trial_ns;
+        let most = under_way_ns(report) + BACKLOG_NS_MAX + of_trial_ns;
         Goal { figure: Figure::Backlog, most, text: "behind at the end".into() }
     }
 
@@ -109,8 +105,10 @@ impl Goal {
     /// they have to be late enough: what is sent in a burst waits about as long again.
     pub(crate) fn may_be_missed_by_lateness(&self, report: &Report) -> bool {
         let generator = &report.generator;
+        // Late sends add nothing to a queue that stands at the server, so they must explain it all.
+        let usual = if self.figure == Figure::Backlog { under_way_ns(report) } else { self.most };
         generator.late_sends as f64 > self.late_sends_allowed(report.all.count + report.failed())
-            && self.measured(report) - self.most <= 2.0 * generator.lateness_ns_max as f64
+            && self.measured(report) - usual <= 2.0 * generator.lateness_ns_max as f64
     }
 
     /// How many late sends, with that many requests, may decide about it: a tenth of the
@@ -132,6 +130,14 @@ impl Goal {
             _ => true,
         }
     }
+}
+
+/// The backlog that a server without any queue has at the end of this run.
+fn under_way_ns(report: &Report) -> f64 {
+    // What a warm-up has left is answered within the trial, and makes up for as much.
+    let first = report.seconds.iter().find(|row| row.phase == "measured");
+    let warmup_ns = first.map_or(0.0, |row| row.start_s * 1e9);
+    (report.all.min_ns as f64 - warmup_ns).max(0.0)
 }
 
 impl FromStr for Goal {

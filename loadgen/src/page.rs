@@ -6,6 +6,8 @@
 
 use std::fmt::Write;
 
+use serde_json::Value;
+
 use crate::plot::{Axis, Chart, Line, escape, short};
 use crate::report::{Latency, Report, SecondSummary};
 use crate::shards::{ShardSummary, Window};
@@ -87,12 +89,34 @@ pub fn compare(reports: &[Named<'_>]) -> String {
         }
         out.push('\n');
     }
+    for difference in differences(reports) {
+        let _ = writeln!(out, "differs    {difference}");
+    }
     for Named { name, report } in reports {
         for warning in &report.warnings {
             let _ = writeln!(out, "warning    {name}: {warning}");
         }
     }
     out
+}
+
+/// The settings that are not the same in all reports, each by its name in their JSON and with its
+/// values: a ratio says little without them.
+fn differences(reports: &[Named<'_>]) -> Vec<String> {
+    let as_json = |named: &Named<'_>| serde_json::to_value(&named.report.setting).ok();
+    let settings: Vec<_> = reports.iter().filter_map(as_json).collect();
+    let first = settings.first().and_then(Value::as_object).into_iter().flatten();
+    let different = first.filter(|(name, own)| settings.iter().any(|other| other[name] != **own));
+    let shown = |value: &Value| match value {
+        Value::Null => "–".to_owned(),
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    };
+    let line = |(name, _): (&String, _)| {
+        let values: Vec<_> = settings.iter().map(|setting| shown(&setting[name])).collect();
+        format!("{name}: {}", values.join(" / "))
+    };
+    different.map(line).collect()
 }
 
 /// A page with all reports.
@@ -107,6 +131,9 @@ pub fn page(reports: &[Named<'_>]) -> String {
          .warning { color: #b2182b; }\n</style>\n</head>\n<body>\n<h1>Load report</h1>\n",
     );
     settings(&mut out, reports);
+    for difference in differences(reports) {
+        let _ = writeln!(out, "<p>The runs differ in {}</p>", escape(&difference));
+    }
     for Named { name, report } in reports {
         for warning in &report.warnings {
             let (name, warning) = (escape(name), escape(warning));
@@ -139,7 +166,17 @@ fn row(out: &mut String, tag: &str, cells: &[String]) {
 
 fn settings(out: &mut String, reports: &[Named<'_>]) {
     out.push_str("<table>\n");
-    let titles = ["run", "protocol", "load", "connections", "pipeline", "threads", "reads", "keys"];
+    let titles = [
+        "run",
+        "protocol",
+        "load",
+        "connections",
+        "pipeline",
+        "threads",
+        "reads",
+        "keys",
+        "values",
+    ];
     row(out, "th", &titles.map(str::to_owned));
     for Named { name, report } in reports {
         let setting = &report.setting;
@@ -157,7 +194,7 @@ fn settings(out: &mut String, reports: &[Named<'_>]) {
             &[
                 (*name).to_owned(),
                 format!("{} {}", setting.protocol, setting.addresses.join(" ")),
-                load,
+                load + &setting.peculiarities(),
                 setting.connections.to_string(),
                 setting.pipeline.to_string(),
                 setting.threads.to_string(),
@@ -166,6 +203,7 @@ fn settings(out: &mut String, reports: &[Named<'_>]) {
                     None => format!("{} %", setting.read_percent()),
                 },
                 format!("{} {}", setting.keys, setting.distribution),
+                format!("{} bytes, {}", setting.value_size, setting.writes),
             ],
         );
     }
@@ -327,7 +365,7 @@ fn stages(out: &mut String, name: &str, report: &Report) {
             out,
             "td",
             &[
-                format!("{:.1} – {:.1} s", stage.start_s, stage.end_s),
+                format!("{:.2} – {:.2} s", stage.start_s, stage.end_s),
                 short(stage.offered),
                 short(stage.rate),
                 time(latency, latency.p50_ns),

@@ -11,6 +11,7 @@ mod warnings;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
+use crate::arrivals::Arrivals;
 use crate::events::Event;
 use crate::options::{Options, Pacing, ROWS_MAX};
 use crate::own_part::Parts;
@@ -110,6 +111,19 @@ pub struct Setting {
     pub read_from: Option<String>,
     /// What the others do: "update", "insert" or "read-modify-write".
     pub writes: String,
+    /// Whether the requests of an open loop are spaced at random, and not evenly. Older reports do
+    /// not tell this, nor the next three.
+    #[serde(default)]
+    pub poisson: Option<bool>,
+    /// Seconds that values live, unless none is given a time.
+    #[serde(default)]
+    pub ttl_s: Option<u32>,
+    /// Part of the writes that give it.
+    #[serde(default)]
+    pub ttl_share: Option<f64>,
+    /// Whether the values that were read were compared.
+    #[serde(default)]
+    pub verify: Option<bool>,
     /// Seed.
     pub seed: u64,
 }
@@ -148,8 +162,30 @@ impl Setting {
                 client::ReadFrom::Stale => Some("stale".into()),
             },
             writes: options.writes.name().into(),
+            poisson: Some(matches!(
+                options.pacing,
+                Pacing::Open { arrivals: Arrivals::Poisson, .. }
+            )),
+            ttl_s: options.time_to_live.map(|ttl| ttl.seconds),
+            ttl_share: options.time_to_live.map(|ttl| ttl.share),
+            verify: Some(options.verify),
             seed: options.seed,
         }
+    }
+
+    /// What few runs have and who repeats one must know, each behind a comma.
+    pub fn peculiarities(&self) -> String {
+        let mut text = String::new();
+        if self.poisson == Some(true) {
+            text += ", Poisson arrivals";
+        }
+        if let Some((seconds, share)) = self.ttl_s.zip(self.ttl_share) {
+            text += &format!(", {} % of the writes live {seconds} s", (share * 1e5).round() / 1e3);
+        }
+        if self.verify == Some(true) {
+            text += ", values verified";
+        }
+        text
     }
 
     /// The share of reads in percent, to be shown: with up to three decimals.

@@ -446,6 +446,11 @@ mod tests {
     fn a_rate_at_which_the_server_falls_behind_meets_no_goal() {
         assert_eq!(verdict("errors=0", 50, 950, 0), Verdict::Met);
         assert_eq!(verdict("errors=0", 900, 600, 1), Verdict::Missed);
+        assert_eq!(
+            verdict("errors=0", 900, 875, 5),
+            Verdict::Missed,
+            "by as little as it was late"
+        );
         assert_eq!(verdict("errors=0", 900, 600, 400), Verdict::GeneratorLimited);
     }
 
@@ -467,6 +472,9 @@ mod tests {
             (report.measured_s, report.throughput) = (1.0, f64::from(1000 - under_way));
             let missed = Goal::keeping_up(&report).missed_by(&report);
             assert_eq!(missed.is_some(), behind_ms > 0, "{warmup_ms} ms of warm-up: {missed:?}");
+            (report.generator.late_sends, report.generator.lateness_ns_max) = (1, 2_000_000);
+            let is_excused = Goal::keeping_up(&report).may_be_missed_by_lateness(&report);
+            assert!(missed.is_none() || !is_excused, "{warmup_ms} ms of warm-up");
         }
     }
 

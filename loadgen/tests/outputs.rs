@@ -61,30 +61,34 @@ fn a_run_writes_a_page_and_two_reports_are_compared() {
     let server = Server::new(move |arguments| Act::Say(store.reply(arguments)));
     let address = server.address.to_string();
     let folder = Folder::new("pages");
-    let files = ["one", "two"].map(|name| {
-        let (json, html) = (folder.file(&format!("{name}.json")), folder.file("run.html"));
-        let output = loadgen(&[
-            "--addr",
-            &address,
-            "--shape",
-            "steps:500,1500@200ms",
-            "--keys",
-            "100",
-            "--quiet",
-            "--json",
-            &json,
-            "--html",
-            &html,
-            "--interval",
-            "100ms",
-        ]);
-        assert!(output.status.success(), "{output:?}");
-        let page = fs::read_to_string(&html).expect("a page");
-        assert_self_contained(&page);
-        assert_eq!(page.matches("<svg").count(), 3);
-        assert!(page.contains("Stages of run") && page.contains("99 %"));
-        json
-    });
+    let files =
+        [("one", "16", "constant"), ("two", "99", "poisson")].map(|(name, size, spacing)| {
+            let (json, html) = (folder.file(&format!("{name}.json")), folder.file("run.html"));
+            let output = loadgen(&[
+                "--addr",
+                &address,
+                "--shape",
+                "steps:500,1500@200ms",
+                "--keys=100",
+                &format!("--value-size={size}"),
+                &format!("--arrivals={spacing}"),
+                "--quiet",
+                "--json",
+                &json,
+                "--html",
+                &html,
+                "--interval",
+                "100ms",
+            ]);
+            assert!(output.status.success(), "{output:?}");
+            let page = fs::read_to_string(&html).expect("a page");
+            assert_self_contained(&page);
+            assert_eq!(page.matches("<svg").count(), 3);
+            assert!(page.contains("Stages of run") && page.contains("99 %"));
+            assert!(page.contains(&format!("{size} bytes")));
+            assert_eq!(page.contains("Poisson arrivals"), spacing == "poisson");
+            json
+        });
     let html = folder.file("both.html");
     let output = loadgen(&["compare", &files[0], &files[1], "--html", &html]);
     assert!(output.status.success(), "{output:?}");
@@ -92,7 +96,13 @@ fn a_run_writes_a_page_and_two_reports_are_compared() {
     for word in ["one", "two", "throughput op/s", "p99.9 ms", "×)"] {
         assert!(table.contains(word), "{word} in {table}");
     }
-    assert_self_contained(&fs::read_to_string(&html).expect("a page"));
+    let differences = table.lines().filter_map(|line| line.strip_prefix("differs    "));
+    let mut differences: Vec<_> = differences.collect();
+    differences.sort_unstable();
+    assert_eq!(differences, ["poisson: false / true", "value_size: 16 / 99"]);
+    let page = fs::read_to_string(&html).expect("a page");
+    assert_self_contained(&page);
+    assert!(page.contains("differ in value_size: 16 / 99"));
 
     // Reports with one name are told apart by their folders.
     let copies = ["before", "after"].map(|name| {

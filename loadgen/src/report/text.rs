@@ -37,8 +37,9 @@ impl Report {
         }
         writeln!(
             out,
-            ", {} connections, pipeline {}, {} thread(s)\n{} keys ({}), values of {} bytes, \
+            "{}, {} connections, pipeline {}, {} thread(s)\n{} keys ({}), values of {} bytes, \
              {} % reads{}{}, {:.1} s measured\n",
+            setting.peculiarities(),
             setting.connections,
             setting.pipeline,
             setting.threads,
@@ -168,7 +169,7 @@ impl Report {
             writeln!(
                 out,
                 "{:<16}{:>11.0}{:>11.0}{:>10}{:>10}{:>10}{:>10}{:>10}",
-                format!("{:.1} - {:.1} s", stage.start_s, stage.end_s),
+                format!("{:.2} - {:.2} s", stage.start_s, stage.end_s),
                 stage.offered,
                 stage.rate,
                 latency_ms(stage.latency.p50_ns),
