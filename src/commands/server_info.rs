@@ -1,8 +1,8 @@
 //! INFO: what the server says about itself, in the fields that tools parse.
 //!
-//! Figures are totals of the node, as last published by its cores; who leads what is as this core
-//! knows it. A field that would have to be invented is left out, unless clients refuse to work
-//! without it.
+//! Figures are totals of the node, as last published by its cores, but for the keys at a core port;
+//! who leads what is as this core knows it. A field that would have to be invented is left out,
+//! unless clients refuse to work without it.
 
 use std::fmt::Write;
 
@@ -12,7 +12,7 @@ use shards::contract::Durability;
 
 use crate::cluster_map::Ownership;
 use crate::commands::Execution;
-use crate::session::SessionContext;
+use crate::session::{PortKind, SessionContext};
 
 /// Our own version.
 pub const CORACLE_VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -28,7 +28,7 @@ const SECTIONS: &[(&str, &str, Section)] = &[
     ("replication", "Replication", replication),
     ("cpu", "CPU", cpu),
     ("cluster", "Cluster", cluster),
-    ("keyspace", "Keyspace", keyspace),
+    ("keyspace", "Keyspace", node_keyspace),
     ("coracle", "Coracle", coracle),
 ];
 
@@ -50,7 +50,13 @@ pub(super) fn info(execution: &mut Execution<'_, '_>, arguments: Arguments<'_>) 
             }
             // Writing to a string cannot fail.
             let _ = write!(text, "# {title}\r\n");
-            let _ = write(execution.context, &mut text);
+            let _ = match (*name, execution.connection.port()) {
+                // Tools add up what each node of a Redis Cluster says.
+                ("keyspace", PortKind::Core) => {
+                    keyspace(execution.context.facts.totals.keys_led_by_core, &mut text)
+                }
+                _ => write(execution.context, &mut text),
+            };
         }
     }
     execution.answer(|out, version| encode::verbatim(out, version, text.as_bytes()));
@@ -173,8 +179,12 @@ fn cluster(_: &SessionContext<'_>, text: &mut String) -> std::fmt::Result {
     write!(text, "cluster_enabled:1\r\n")
 }
 
-fn keyspace(context: &SessionContext<'_>, text: &mut String) -> std::fmt::Result {
-    match context.facts.totals.keys_led {
+fn node_keyspace(context: &SessionContext<'_>, text: &mut String) -> std::fmt::Result {
+    keyspace(context.facts.totals.keys_led, text)
+}
+
+fn keyspace(keys: u64, text: &mut String) -> std::fmt::Result {
+    match keys {
         0 => Ok(()),
         keys => write!(text, "db0:keys={keys},expires=0,avg_ttl=0\r\n"),
     }

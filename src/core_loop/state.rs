@@ -694,7 +694,9 @@ impl State {
         process::give_memory_back();
         let (cpu_user, cpu_system) = process::cpu_times();
         let resident_bytes = process::resident_bytes().unwrap_or(0);
-        self.facts.totals = NodeTotals { resident_bytes, cpu_user, cpu_system, ..totals };
+        let keys_led_by_core = own.keys_led;
+        self.facts.totals =
+            NodeTotals { keys_led_by_core, resident_bytes, cpu_user, cpu_system, ..totals };
     }
 
     fn own_totals(&self, last: &NodeTotals) -> NodeTotals {

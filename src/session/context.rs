@@ -86,6 +86,8 @@ pub struct NodeTotals {
     pub bytes_out: u64,
     /// Live keys of the shards led here.
     pub keys_led: u64,
+    /// The same for the core that has these totals.
+    pub keys_led_by_core: u64,
     /// Live keys of all replicas here.
     pub keys: u64,
     /// Accounted bytes of all replicas here.

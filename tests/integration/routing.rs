@@ -1,6 +1,6 @@
 //! Which port answers what: any key anywhere, redirections on core ports, order within pipelines.
 
-use crate::cluster::{Cluster, Shape};
+use crate::cluster::{Cluster, START_DEADLINE, Shape};
 use crate::wire::{Resp, Value, binary_request, read_binary};
 
 #[test]
@@ -26,6 +26,23 @@ fn any_core_port_serves_every_key_and_core_ports_redirect() {
         }
     }
     assert!(redirected > 100, "five of six cores redirect, {redirected} of 200 did");
+}
+
+#[test]
+fn the_keys_that_info_counts_add_up_over_core_ports_and_over_nodes() {
+    let cluster = Cluster::start(Shape { cores: 2, shards: 16, ..Shape::default() });
+    let mut any = cluster.resp(1, 7400);
+    assert!((0..200).all(|number| any.command(&format!("SET key:{number} v")).is_ok()));
+    let keys = |node, port| {
+        let Value::Bulk(info) = cluster.resp(node, port).command("INFO keyspace") else { return 0 };
+        let info = String::from_utf8_lossy(&info).into_owned();
+        let count = info.split_once("keys=").and_then(|(_, rest)| rest.split_once(','));
+        count.map_or(0, |(count, _)| count.parse().expect("a number"))
+    };
+    let sum = |port| (1..=3).map(|node| keys(node, port)).sum::<u64>();
+    cluster.wait("each key is counted once", START_DEADLINE, || {
+        sum(7400) == 200 && sum(7401) + sum(7402) == 200
+    });
 }
 
 #[test]
