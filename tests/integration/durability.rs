@@ -293,7 +293,8 @@ fn a_replica_with_writes_that_the_others_have_lost_says_so_and_keeps_them() {
     kill_all(&mut cluster);
     for directory in &restored {
         let mut copy = std::process::Command::new("cp");
-        assert!(copy.arg("-a").arg(directory).arg(copy_of(directory)).status().is_ok());
+        copy.arg("-a").arg(directory).arg(copy_of(directory));
+        assert!(copy.status().expect("cp runs").success());
     }
     start_all(&mut cluster);
     let keys = write_until(&mut cluster, "lost", 300, |_| {});
@@ -310,7 +311,9 @@ fn a_replica_with_writes_that_the_others_have_lost_says_so_and_keeps_them() {
         std::fs::rename(copy_of(directory), directory).expect("put back");
     }
     // Two histories with the same terms look like one.
+    let began = std::time::Instant::now();
     while term(&cluster).is_none_or(|term| term <= last_term + 1) {
+        assert!(began.elapsed() < DEADLINE, "restarts do not raise the term beyond {last_term}");
         kill_all(&mut cluster);
         [1, 2].into_iter().for_each(|node| cluster.start_node(node));
         cluster.wait_until_ready();
