@@ -54,7 +54,7 @@ pub use options::{
     ROWS_MAX, SPEED_MAX, THREADS_MAX, TimeToLive, Writes,
 };
 pub use own_part::Parts;
-pub use page::{Named, compare, page};
+pub use page::{Named, compare, page, search_page};
 pub use presets::Preset;
 pub use random::{Random, mix};
 pub use record::{Counts, Phase};

@@ -99,7 +99,8 @@ fn measure(cli: &Cli, mut options: loadgen::Options) -> Result<(), String> {
         let rows = if cli.over_time { report.render_over_time() + "\n" } else { String::new() };
         print(&format!("{}\n{rows}", report.render()))
     };
-    all([printed, write_json(json, to_json), write_page(html, &report), logged])
+    let page = || loadgen::page(&[Named { name: "run", report: &report }]);
+    all([printed, write_json(json, to_json), write_page(html, page), logged])
 }
 
 /// What went wrong with any of the results. Each was tried, whatever became of the others.
@@ -141,9 +142,8 @@ fn names(paths: &[PathBuf]) -> Vec<String> {
     (1..=parts_max).map(names).find(differ).unwrap_or_else(whole)
 }
 
-/// Writes the page of a report, if one is wanted.
-fn write_page(file: Option<ResultFile>, report: &Report) -> Result<(), String> {
-    let page = || loadgen::page(&[Named { name: "run", report }]);
+/// Writes the page, if it has a file.
+fn write_page(file: Option<ResultFile>, page: impl FnOnce() -> String) -> Result<(), String> {
     file.map_or(Ok(()), |file| file.write_whole(&page()))
 }
 
@@ -180,12 +180,9 @@ fn find(
         let best = outcome.best().map_or(String::new(), |report| report.render() + "\n");
         print(&(best + &outcome.render()))
     };
-    if html.is_some() && outcome.best().is_none() {
-        tell("html: no page was written, since no trial met the goals");
-    }
-    let paged = outcome.best().map_or(Ok(()), |best| write_page(html, best));
-    // A search that was interrupted before its first result leaves an earlier report as it is.
-    let json = json.filter(|_| !outcome.trials.is_empty());
+    // A search that was interrupted before its first result leaves earlier reports as they are.
+    let [json, html] = [json, html].map(|file| file.filter(|_| !outcome.trials.is_empty()));
+    let paged = write_page(html, || loadgen::search_page(&outcome));
     all([printed, write_json(json, to_json), paged, outcome.error.clone().map_or(Ok(()), Err)])?;
     Ok(match (outcome.rate, outcome.bounded_by) {
         (Some(_), BoundedBy::Server) => ExitCode::SUCCESS,

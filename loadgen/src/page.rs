@@ -4,6 +4,8 @@
 //! The first report is what the others are compared with. A page with one report shows several
 //! percentiles over time, one with more of them the 99th of each.
 
+mod search;
+
 use std::fmt::Write;
 
 use serde_json::Value;
@@ -11,6 +13,7 @@ use serde_json::Value;
 use crate::plot::{Axis, Chart, Line, escape, short};
 use crate::report::{Latency, Report, SecondSummary};
 use crate::shards::{ShardSummary, Window};
+pub use search::search_page;
 
 /// A report and what it is called.
 #[derive(Clone, Copy, Debug)]
@@ -121,16 +124,26 @@ fn differences(reports: &[Named<'_>]) -> Vec<String> {
 
 /// A page with all reports.
 pub fn page(reports: &[Named<'_>]) -> String {
-    let mut out = String::from(
-        "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
+    let mut out = String::new();
+    runs(&mut out, reports);
+    document("Load report", &out)
+}
+
+/// What stands around the body of every page.
+fn document(heading: &str, body: &str) -> String {
+    const HEAD: &str = "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
          <title>coracle-loadgen</title>\n<style>\n\
          body { font-family: sans-serif; max-width: 960px; margin: 2em auto; color: #202020; }\n\
          table { border-collapse: collapse; margin: 1em 0; }\n\
          td, th { padding: 0.2em 0.8em; text-align: right; border-bottom: 1px solid #e0e0e0; }\n\
          td:first-child, th:first-child { text-align: left; }\n\
-         .warning { color: #b2182b; }\n</style>\n</head>\n<body>\n<h1>Load report</h1>\n",
-    );
-    settings(&mut out, reports);
+         .warning { color: #b2182b; }\n</style>\n</head>\n<body>\n";
+    format!("{HEAD}<h1>{heading}</h1>\n{body}</body>\n</html>\n")
+}
+
+/// The tables and charts of all reports.
+fn runs(out: &mut String, reports: &[Named<'_>]) {
+    settings(out, reports);
     for difference in differences(reports) {
         let _ = writeln!(out, "<p>The runs differ in {}</p>", escape(&difference));
     }
@@ -140,19 +153,17 @@ pub fn page(reports: &[Named<'_>]) -> String {
             let _ = writeln!(out, "<p class=\"warning\">{name}: {warning}</p>");
         }
     }
-    figures(&mut out, reports);
-    parts(&mut out, reports);
-    traces(&mut out, reports);
+    figures(out, reports);
+    parts(out, reports);
+    traces(out, reports);
     for chart in [curve(reports), throughput(reports), latency(reports)] {
         out.push_str(&chart.svg());
     }
     for Named { name, report } in reports {
-        stages(&mut out, name, report);
-        events(&mut out, name, report);
-        shards(&mut out, name, report);
+        stages(out, name, report);
+        events(out, name, report);
+        shards(out, name, report);
     }
-    out.push_str("</body>\n</html>\n");
-    out
 }
 
 /// A row of a table.
@@ -485,7 +496,7 @@ mod tests {
     }
 
     /// A report with a row for each second, in which so many requests were answered.
-    fn report_of(answered: &[u64]) -> Report {
+    pub(super) fn report_of(answered: &[u64]) -> Report {
         let address = "127.0.0.1:1".parse().expect("an address");
         let mut report = Report::new(&Options::new(vec![address], Mode::Resp));
         for (count, start_ns) in answered.iter().zip((0..).step_by(1_000_000_000)) {

@@ -166,10 +166,9 @@ impl Trial {
         Trial { rate, verdict, missed, generator, report }
     }
 
-    /// The trial in a line.
-    pub fn line(&self) -> String {
-        let all = &self.report.all;
-        let verdict = match self.verdict {
+    /// The verdict with its reasons.
+    pub(crate) fn verdict_in_words(&self) -> String {
+        match self.verdict {
             Verdict::Met => "met".to_owned(),
             Verdict::Missed => format!("missed ({})", self.missed.join(", ")),
             Verdict::GeneratorLimited => format!(
@@ -177,7 +176,12 @@ impl Trial {
                 self.missed.join(", "),
                 self.generator.join("; ")
             ),
-        };
+        }
+    }
+
+    /// The trial in a line.
+    pub fn line(&self) -> String {
+        let (all, verdict) = (&self.report.all, self.verdict_in_words());
         format!(
             "{:>12.0} op/s offered {:>12.0} answered  p50 {:>10}  p99 {:>10}  p99.9 {:>10}  \
              max {:>10}  failed {}  {verdict}",

@@ -137,6 +137,26 @@ fn the_exit_code_of_a_search_says_what_ended_it() {
     assert_eq!(output.status.code(), Some(2), "{output:?}");
 }
 
+#[test]
+fn the_page_of_a_search_has_its_goals_and_trials_whether_or_not_one_met_them() {
+    let folder = Folder::new("search-page");
+    let html = folder.file("search.html");
+    for (reply, verdict) in [("$-1\r\n", "<td>met</td>"), ("-OOM no more\r\n", "<td>missed (")] {
+        let server = Server::new(move |arguments| {
+            Act::Say(if servers::is_probe(arguments) { "$-1\r\n" } else { reply }.into())
+        });
+        let flags = "--slo errors=0 --ratio 1:0 --rate 20 --trials 2 --duration 500ms --quiet";
+        let address = server.address.to_string();
+        let flags: Vec<_> = flags.split(' ').chain(["--addr", &address, "--html", &html]).collect();
+        let output = loadgen(&flags);
+        let page = fs::read_to_string(&html).unwrap_or_else(|_| panic!("no page: {output:?}"));
+        assert_self_contained(&page);
+        assert!(page.contains("errors") && page.contains("in 2 trials</p>"), "{page}");
+        assert!(page.contains("Latency by rate") && page.contains(verdict), "{page}");
+        assert_eq!(page.contains("Latency by percentile"), reply.starts_with('$'));
+    }
+}
+
 /// A server that has no key, and the flags for a short run against it.
 fn short_run() -> (Server, Vec<String>) {
     let server = Server::new(|arguments| {

@@ -15,6 +15,16 @@ fn latency_ms(nanoseconds: u64) -> String {
     if nanoseconds == 0 { "-".into() } else { ms(nanoseconds) }
 }
 
+/// A span of a run as the first column of a table has it.
+fn span(start_s: f64, end_s: f64) -> String {
+    format!("{start_s:.2} - {end_s:.2} s")
+}
+
+/// How wide that column is where the last span ends at `end_s`.
+fn span_width(end_s: f64) -> usize {
+    span(end_s, end_s).len().max(16)
+}
+
 impl Report {
     /// The report as a table for people.
     pub fn render(&self) -> String {
@@ -157,19 +167,19 @@ impl Report {
     }
 
     fn render_stages(&self, out: &mut String) -> std::fmt::Result {
-        if self.stages.is_empty() {
+        let Some(width) = self.stages.last().map(|last| span_width(last.end_s)) else {
             return Ok(());
-        }
+        };
         writeln!(
             out,
-            "\n{:<16}{:>11}{:>11}{:>10}{:>10}{:>10}{:>10}{:>10}",
+            "\n{:<width$}{:>11}{:>11}{:>10}{:>10}{:>10}{:>10}{:>10}",
             "stage", "offered/s", "op/s", "p50", "p99", "p99.9", "max", "errors"
         )?;
         for stage in &self.stages {
             writeln!(
                 out,
-                "{:<16}{:>11.0}{:>11.0}{:>10}{:>10}{:>10}{:>10}{:>10}",
-                format!("{:.2} - {:.2} s", stage.start_s, stage.end_s),
+                "{:<width$}{:>11.0}{:>11.0}{:>10}{:>10}{:>10}{:>10}{:>10}",
+                span(stage.start_s, stage.end_s),
                 stage.offered,
                 stage.rate,
                 latency_ms(stage.latency.p50_ns),
@@ -221,9 +231,10 @@ impl Report {
     }
 
     fn render_rows(&self, out: &mut String) -> std::fmt::Result {
+        let width = span_width(self.seconds.last().map_or(0.0, |last| last.end_s));
         writeln!(
             out,
-            "\n{:<16}{:>11}{:>11}{:>10}{:>10}{:>10}{:>10}{:>10}  phase",
+            "\n{:<width$}{:>11}{:>11}{:>10}{:>10}{:>10}{:>10}{:>10}  phase",
             "time", "offered/s", "op/s", "p50", "p99", "p99.9", "max", "errors"
         )?;
         let has_rate = self.has_rate();
@@ -234,8 +245,8 @@ impl Report {
             };
             writeln!(
                 out,
-                "{:<16}{:>11}{:>11}{:>10}{:>10}{:>10}{:>10}{:>10}  {}",
-                format!("{:.2} - {:.2} s", row.start_s, row.end_s),
+                "{:<width$}{:>11}{:>11}{:>10}{:>10}{:>10}{:>10}{:>10}  {}",
+                span(row.start_s, row.end_s),
                 rate(row.offered),
                 rate(Some(row.rate)),
                 latency_ms(row.p50_ns),
