@@ -8,6 +8,7 @@
 mod cores;
 mod demo;
 mod digest;
+mod interruption;
 mod limits;
 mod shards;
 mod table;

@@ -13,6 +13,7 @@ use hyper::StatusCode;
 use rustls::pki_types::ServerName;
 use sockets::encryption::trusting;
 
+use super::interruption::Interruption;
 use super::table::{Side, Table, bytes, grouped};
 use super::{CommandError, digest};
 use crate::control::fetch::{self, Caller};
@@ -248,6 +249,10 @@ fn watch(node: &Node, json: bool) -> Result<(), CommandError> {
     const CLEAR: &str = "\x1b[2J\x1b[H";
     let mut out = io::stdout();
     let clear = if out.is_terminal() && !json { CLEAR } else { "" };
+    // The first process of a container gets no signal that it has no handler for. Any other is
+    // better off without: it then ends at once, whatever it waits for.
+    let install = || node.runtime.block_on(async { Interruption::install() });
+    let mut interruption = (std::process::id() == 1).then(install).transpose()?;
     loop {
         match look(node, json) {
             Ok(text) => write!(out, "{clear}{text}")?,
@@ -258,7 +263,14 @@ fn watch(node: &Node, json: bool) -> Result<(), CommandError> {
             writeln!(out)?;
         }
         out.flush()?;
-        std::thread::sleep(WATCH_PERIOD);
+        let Some(interruption) = &mut interruption else {
+            std::thread::sleep(WATCH_PERIOD);
+            continue;
+        };
+        let pause = async { tokio::time::timeout(WATCH_PERIOD, interruption.next()).await };
+        if node.runtime.block_on(pause).is_ok() {
+            return Ok(());
+        }
     }
 }
 
@@ -357,15 +369,23 @@ fn replicas(shard: &ShardView) -> String {
 }
 
 fn summary(shards: &[ShardView]) -> String {
-    let mut leaders: BTreeMap<u16, BTreeMap<u16, usize>> = BTreeMap::new();
-    for leader in shards.iter().filter_map(|shard| shard.leader.as_ref()) {
-        *leaders.entry(leader.node).or_default().entry(leader.core).or_default() += 1;
+    // Nodes and cores that lead nothing are what one looks for here.
+    let replicas = shards.iter().flat_map(|shard| &shard.replicas);
+    let homes = replicas.map(|replica| (replica.node, replica.core, 0));
+    let led = shards.iter().filter_map(|shard| shard.leader.as_ref());
+    let mut leaders: BTreeMap<u16, Vec<usize>> = BTreeMap::new();
+    for (node, core, count) in homes.chain(led.map(|leader| (leader.node, leader.core, 1))) {
+        let (cores, core) = (leaders.entry(node).or_default(), usize::from(core));
+        cores.resize(cores.len().max(core + 1), 0);
+        cores[core] += count;
     }
     let mut text = format!("\n{} shards.", shards.len());
     for (node, cores) in &leaders {
-        let total: usize = cores.values().sum();
-        let counts: Vec<String> = cores.values().map(usize::to_string).collect();
-        text += &format!(" Node {node} leads {total} ({} by core).", counts.join(" + "));
+        let counts: Vec<String> = cores.iter().map(usize::to_string).collect();
+        text += &match cores.iter().sum::<usize>() {
+            0 => format!(" Node {node} leads none."),
+            total => format!(" Node {node} leads {total} ({} by core).", counts.join(" + ")),
+        };
     }
     let orphans = shards.iter().filter(|shard| shard.leader.is_none()).count();
     if orphans > 0 {
@@ -448,7 +468,9 @@ mod tests {
         let mut unwell = shard(0, Some(1));
         unwell.replicas[1].health = HealthView::Quarantined;
         assert!(render(vec![unwell]).contains(" 2 (0, quarantined)  3 (1,500, learner) "));
-        assert!(text.ends_with("\n2 shards. Node 1 leads 1 (1 by core). 1 without a leader.\n"));
+        let summary = "\n2 shards. Node 1 leads 1 (0 + 1 by core). Node 2 leads none. \
+                       Node 3 leads none. 1 without a leader.\n";
+        assert!(text.ends_with(summary), "{text}");
     }
 
     #[test]

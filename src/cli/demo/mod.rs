@@ -11,8 +11,8 @@ use std::io::{self, Write as _};
 use std::time::Duration;
 
 use clap::Args;
-use tokio::signal::unix::{SignalKind, signal};
 
+use super::interruption::Interruption;
 use super::{CommandError, shards};
 use crate::config::cpus;
 use crate::control::fetch::Caller;
@@ -166,29 +166,4 @@ async fn stay_up(cluster: &mut Cluster) -> Result<(), CommandError> {
         }
     }
     Err(CommandError::Failed("all nodes have ended".into()))
-}
-
-/// The signals that ask for the end.
-struct Interruption {
-    interrupt: tokio::signal::unix::Signal,
-    terminate: tokio::signal::unix::Signal,
-    hangup: tokio::signal::unix::Signal,
-}
-
-impl Interruption {
-    fn install() -> io::Result<Interruption> {
-        Ok(Interruption {
-            interrupt: signal(SignalKind::interrupt())?,
-            terminate: signal(SignalKind::terminate())?,
-            hangup: signal(SignalKind::hangup())?,
-        })
-    }
-
-    async fn next(&mut self) -> &'static str {
-        tokio::select! {
-            _ = self.interrupt.recv() => "SIGINT",
-            _ = self.terminate.recv() => "SIGTERM",
-            _ = self.hangup.recv() => "SIGHUP",
-        }
-    }
 }
