@@ -3,14 +3,13 @@
 use proto::resp::request::Arguments;
 use proto::resp::{encode, parse_integer};
 use shards::command::{Command, Operation};
-use shards::contract::{Durability, Now};
+use shards::contract::Durability;
 use shards::ids::Eviction;
 use shards::store::SHARD_BYTES_MAX;
 
 use crate::commands::glob::Pattern;
 use crate::commands::render::Shape;
 use crate::commands::{Execution, errors, shown};
-use crate::session::context::ServerFacts;
 use crate::session::replies::Aggregate;
 
 /// TIME
@@ -49,7 +48,9 @@ pub(super) fn role(execution: &mut Execution<'_, '_>, _: Arguments<'_>) {
 }
 
 /// What CONFIG GET knows: the parameters that clients and tools ask for, under Redis' names.
-fn parameters(facts: &ServerFacts, now: Now) -> Vec<(&'static str, String)> {
+fn parameters(execution: &Execution<'_, '_>) -> Vec<(&'static str, String)> {
+    let (facts, now) = (execution.context.facts, execution.context.now);
+    let replicas_max = execution.context.cluster.layout().placement.replicas_per_node_max();
     let on_disk = facts.durability == Durability::Fsync;
     let number = |number: u64| number.to_string();
     vec![
@@ -60,7 +61,7 @@ fn parameters(facts: &ServerFacts, now: Now) -> Vec<(&'static str, String)> {
         ("cluster-require-full-coverage", "no".into()),
         ("databases", "1".into()),
         ("maxclients", number(u64::from(facts.connections_max))),
-        ("maxmemory", number(facts.memory_limit(now))),
+        ("maxmemory", number(facts.memory_setting(now, replicas_max))),
         ("maxmemory-policy", facts.eviction_policy(now).into()),
         ("notify-keyspace-events", String::new()),
         ("port", number(u64::from(facts.port))),
@@ -82,7 +83,7 @@ pub(super) fn config_get(execution: &mut Execution<'_, '_>, arguments: Arguments
     if execution.request.len() > CONFIG_GET_BYTES_MAX {
         return execution.error("ERR CONFIG GET takes up to 64 KiB of patterns");
     }
-    let mut found = parameters(execution.context.facts, execution.context.now);
+    let mut found = parameters(execution);
     let mut is_wanted = vec![false; found.len()];
     for pattern in patterns.iter() {
         let mut pattern = Pattern::new(&pattern.to_ascii_lowercase());
@@ -149,7 +150,7 @@ fn parameter(
         };
     }
     if !name.eq_ignore_ascii_case(b"maxmemory") {
-        let mut known = parameters(facts, execution.context.now).into_iter();
+        let mut known = parameters(execution).into_iter();
         return match known.any(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes())) {
             true => failed(name, "can't set immutable config"),
             false => {

@@ -85,7 +85,7 @@ pub async fn check_memory(collector: &Collector) {
     }
 }
 
-/// The sums over all replicas, or a core that has not told its own.
+/// The limit and the sums over all replicas, or a core that has not told its own.
 fn view(collector: &Collector, report: &NodeReport) -> Result<LimitsView, CoreIndex> {
     if let Some(core) = report.silent_cores().next() {
         return Err(core);
@@ -93,8 +93,9 @@ fn view(collector: &Collector, report: &NodeReport) -> Result<LimitsView, CoreIn
     let eviction = collector.config().eviction;
     let mut view =
         LimitsView { memory_bytes: 0, used_bytes: 0, evicted: 0, eviction: name(eviction) };
+    let replicas_max = collector.placement().replicas_per_node_max();
     for (_, status) in report.replicas() {
-        view.memory_bytes += status.bytes_max;
+        view.memory_bytes = view.memory_bytes.max(status.bytes_max * replicas_max);
         view.used_bytes += status.bytes;
         view.evicted += status.evicted;
         view.eviction = name(status.eviction);

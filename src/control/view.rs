@@ -259,7 +259,7 @@ pub struct TransferWish {
 /// The answer of `/v1/limits`: all replicas of the node that was asked, together.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LimitsView {
-    /// Accounted bytes that they may hold.
+    /// Accounted bytes that a node may hold, as set. One with fewer replicas holds less.
     pub memory_bytes: u64,
     /// Accounted bytes that they hold.
     pub used_bytes: u64,

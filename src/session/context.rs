@@ -165,6 +165,16 @@ impl ServerFacts {
         }
     }
 
+    /// The limit as it is set, which is that of a node with `replicas_max` replicas. A lower one,
+    /// once read and written back, would shrink the whole cluster.
+    pub fn memory_setting(&self, now: Now, replicas_max: u64) -> u64 {
+        match (self.recent_limits.memory_bytes(now.monotonic), self.totals.shard_limit_bytes) {
+            (Some(recent), _) => recent,
+            (None, 0) => self.memory_bytes,
+            (None, limit) => limit * replicas_max,
+        }
+    }
+
     /// Which entries are evicted first, in Redis' words: as last set for the cluster.
     pub fn eviction_policy(&self, now: Now) -> &'static str {
         let recent = self.recent_limits.eviction(now.monotonic);

@@ -22,6 +22,19 @@ fn held(cluster: &Cluster, node: u16) -> (u64, u64) {
 }
 
 #[test]
+fn a_node_with_fewer_replicas_than_others_tells_the_limit_as_it_is_set() {
+    let cluster = Cluster::start(Shape { nodes: 4, shards: 2, memory: "8MiB", ..Shape::default() });
+    let mut connection = cluster.resp(4, 7400);
+    cluster.wait("its totals show its one replica", DEADLINE, || {
+        let info = connection.call(&[b"INFO", b"memory"]).expect("a reply").text();
+        info.contains(&format!("maxmemory:{}\r", 4 << 20))
+    });
+    assert_eq!(parameter(&mut connection, "maxmemory"), (8 << 20).to_string());
+    let (_, limits) = cluster.http(4, "/v1/limits").expect("an answer");
+    assert!(limits.contains(&format!("\"memory_bytes\":{}", 8 << 20)), "{limits}");
+}
+
+#[test]
 fn a_limit_set_on_one_node_holds_on_all_and_survives_their_restart() {
     let extra = vec!["--value-bytes-max=1KiB".to_owned()];
     let shape = Shape { memory: "8MiB", durability: "fsync", extra, ..Shape::default() };
