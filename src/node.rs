@@ -183,15 +183,21 @@ fn warn_of_settings(config: &NodeConfig) {
              cluster 8 KiB or more if it is to keep any"
         );
     }
-    let idle_cores = config.cores_without_replicas();
+    let (idle_cores, even) = (config.cores_without_replicas(), config.shards_for_even_load());
     if idle_cores > 0 {
         tracing::warn!(
             cores = config.cores.count(),
             without_replicas = idle_cores,
             shards = config.shards,
             "there are too few shards for the cores, some of which only serve connections: give a \
-             new cluster about four `shards` for each core of all its nodes, or this node fewer \
-             `cores`"
+             new cluster a multiple of {even} `shards`, or this node fewer `cores`"
+        );
+    } else if config.leads_unevenly() {
+        tracing::warn!(
+            cores = config.cores.count(),
+            shards = config.shards,
+            "the shards do not spread evenly over the cores, so some are full long before the \
+             others: give a new cluster a multiple of {even} `shards`"
         );
     }
 }

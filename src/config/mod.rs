@@ -292,6 +292,26 @@ impl NodeConfig {
         usize::from(cores) - homes.len()
     }
 
+    /// Whether a core of this node is to lead over a third more shards than their average.
+    pub fn leads_unevenly(&self) -> bool {
+        let (placement, cores) = (self.placement(), self.cores.count());
+        let mut led = vec![0; usize::from(cores)];
+        for shard in (0..self.shards).map(ShardId) {
+            if placement.rank(shard, self.node) == Some(0) {
+                led[usize::from(placement.core(shard, cores).0)] += 1;
+            }
+        }
+        let all: usize = led.iter().sum();
+        led.iter().any(|shards| 3 * shards * led.len() > 4 * all)
+    }
+
+    /// The fewest shards of which all cores lead as many, and of which each has as many to give to
+    /// either successor, if all nodes are like this one.
+    pub fn shards_for_even_load(&self) -> usize {
+        let successors = self.placement().replication() - 1;
+        self.members.len() * usize::from(self.cores.count()) * successors.max(1)
+    }
+
     /// Accounted bytes one shard may hold.
     ///
     /// A shard's limit is replicated state, so every node must come to the same figure: it is the

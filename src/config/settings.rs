@@ -101,8 +101,8 @@ pub const SETTINGS: &[Setting] = &[
         "shards",
         "COUNT",
         "32",
-        "Number of shards, 1 to 16384: about four for each core of the cluster. Fixed when the \
-         cluster is created; the same on every node",
+        "Number of shards, 1 to 16384: four for each core of the cluster, or another multiple of \
+         their number. Fixed when the cluster is created; the same on every node",
     ),
     setting(
         "memory",

@@ -308,6 +308,22 @@ fn a_node_starts_on_a_machine_of_any_size_and_knows_which_of_its_cores_have_no_r
 }
 
 #[test]
+fn a_node_knows_whether_its_cores_lead_unevenly_and_which_number_of_shards_would_not() {
+    let spread = |given: &[&str]| {
+        let given = [&["serve", "--durability=memory", "--node-id=1"], given].concat();
+        let matches = command().try_get_matches_from(given).expect("valid flags");
+        let machine = Machine { cpus: (0..64).collect(), busy_cpus: 64 };
+        let config = NodeConfig::load(&matches, [], &machine).expect("a valid configuration");
+        (config.leads_unevenly(), config.shards_for_even_load())
+    };
+    assert_eq!(spread(&[THREE, "--cores=8"]), (true, 48));
+    assert_eq!(spread(&[THREE, "--cores=8", "--shards=48"]), (false, 48));
+    assert_eq!(spread(&[THREE, "--cores=4"]), (false, 24));
+    assert_eq!(spread(&["--cores=24"]), (true, 24));
+    assert_eq!(spread(&["--cores=12"]), (false, 12));
+}
+
+#[test]
 fn memory_is_divided_alike_on_all_nodes() {
     let four = "--members=1=127.0.0.1,2=127.0.0.2,3=127.0.0.3,4=127.0.0.4";
     let limits: Vec<u64> = ["1", "2", "3", "4"]
