@@ -186,13 +186,14 @@ impl Core {
             .collect();
         let inhabited: Rc<[ShardId]> = all.filter(is_here).collect();
         let led_shards = inhabited.len().div_ceil(config.placement.replication());
+        let patience = router::patience_ticks(config.request_deadline, config.tick);
         Core {
             own,
             homes,
             inhabited,
             leaders: vec![LeaderView::default(); usize::from(shards)],
             admission: Admission::new(&config),
-            router: Router::new(own, shards, config.parked_bytes_max, random.next()),
+            router: Router::new(own, shards, config.parked_bytes_max, patience, random.next()),
             outbox: Outbox::new(
                 own,
                 config.cores,
@@ -844,8 +845,8 @@ impl Core {
 
     /// Finds a way for parked requests where something changed.
     fn stir(&mut self, outputs: &mut Outputs) {
-        let Core { router, outbox, homes, dirty, .. } = self;
-        router.stir(outbox, |shard, parcel| {
+        let Core { router, outbox, homes, dirty, verdicts, .. } = self;
+        router.stir(outbox, verdicts, |shard, parcel| {
             let Some(Some(home)) = homes.get_mut(usize::from(shard.0)) else { return false };
             let Member::Replica(replica) = &mut home.member else { return false };
             if !replica.leads() {
@@ -863,6 +864,7 @@ impl Core {
             }
             true
         });
+        self.deliver_verdicts(outputs);
     }
 
     fn end_turn_of(&mut self, now: Now, shard: ShardId, outputs: &mut Outputs) {

@@ -2,9 +2,9 @@
 //!
 //! A request goes to the core that leads its shard: this core, a sibling, or another node's core.
 //! While the leader is unknown or out of reach it is *parked*, in order, bounded in bytes and
-//! time, so that clients see latency and no errors. What was forwarded is kept until it is
-//! answered, because a `NotLeader` (certainly not done) sends it around again; a forwarded request
-//! is never forwarded a second time by its receiver.
+//! time, so that clients see latency and no errors, unless the [outage] has lasted. What was
+//! forwarded is kept until it is answered, because a `NotLeader` (certainly not done) sends it
+//! around again; a forwarded request is never forwarded a second time by its receiver.
 //!
 //! Order: a connection's requests to a shard run in the order it sent them. Therefore
 //! - requests of one shard are under way to one destination at a time; newer ones wait;
@@ -19,8 +19,12 @@
 //! - a read whose answer was lost is not tried again when a later write of its connection may have
 //!   run meanwhile, or a later request is answered: a short answer can overtake a long one.
 
+mod outage;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use self::outage::Outage;
+pub use self::outage::patience_ticks;
 use super::frames::{RequestFlags, RequestsHeader};
 use super::outbox::Outbox;
 use super::room::Room;
@@ -201,6 +205,7 @@ struct Route {
     /// The last batch for which a receipt was wanted.
     receipt_of: Option<u64>,
     early: EarlyAnswers,
+    outage: Outage,
 }
 
 /// Requests that were answered while some from before them were not: the last one of each
@@ -237,6 +242,10 @@ impl Route {
         !self.under_way.is_empty() && self.target.map(|to| to.node) != self.view.leader
     }
 
+    fn reaches_leader(&self, shard: ShardId, outbox: &Outbox) -> bool {
+        self.view.leader.is_some_and(|node| outbox.reaches(outbox.home(shard, node)))
+    }
+
     fn is_denied(&self, view: LeaderView) -> bool {
         self.denied
             .is_some_and(|denied| (view.term, view.leader) == (denied.term, Some(denied.leader)))
@@ -264,11 +273,13 @@ pub struct Router {
     /// Batches for which this turn asks for a receipt.
     receipts: Vec<u64>,
     room: Room,
+    /// For how many ticks of an outage requests are parked.
+    patience_ticks: u32,
     /// Shards whose parked requests may find a way now.
     stirred: Vec<ShardId>,
     /// The shards that a tick has to look at: all with parked requests, with some under way to a
-    /// former leader, or with a leader that did not know of its office, and some that had them
-    /// since the last tick.
+    /// former leader, with a leader that did not know of its office, or with an outage, and some
+    /// that had them since the last tick.
     waiting: BTreeSet<ShardId>,
     spares: Vec<Batch>,
 }
@@ -278,7 +289,13 @@ impl Router {
     ///
     /// Batches are numbered from `first_batch`, which must differ from life to life: an answer to
     /// a batch of a former life must not be taken for one to a batch of this life.
-    pub fn new(own: Address, shards: u16, held_bytes_max: usize, first_batch: u64) -> Self {
+    pub fn new(
+        own: Address,
+        shards: u16,
+        held_bytes_max: usize,
+        patience_ticks: u32,
+        first_batch: u64,
+    ) -> Self {
         Router {
             own,
             routes: (0..shards).map(|_| Route::default()).collect(),
@@ -289,6 +306,7 @@ impl Router {
             filled: Vec::new(),
             receipts: Vec::new(),
             room: Room::new(shards, held_bytes_max),
+            patience_ticks,
             stirred: Vec::new(),
             waiting: BTreeSet::new(),
             spares: Vec::new(),
@@ -331,6 +349,9 @@ impl Router {
         let Some(route) = self.routes.get_mut(usize::from(shard.0)) else { return false };
         if route.is_denied(view) {
             return false;
+        }
+        if view.leader.is_some() && view.term >= route.view.term {
+            route.outage.end();
         }
         let is_newer = view.term > route.view.term
             || view.term == route.view.term && route.view.leader.is_none() && view.leader.is_some();
@@ -376,6 +397,9 @@ impl Router {
         if view.term < route.view.term || route.view == view || route.is_denied(view) {
             return false;
         }
+        if view.leader.is_some() {
+            route.outage.end();
+        }
         route.view = view;
         self.waiting.extend(route.awaits_former_leader().then_some(shard));
         self.stirred.push(shard);
@@ -409,6 +433,10 @@ impl Router {
             Some(way) if self.routes[usize::from(shard.0)].parked.is_empty() => {
                 self.send(shard, way, number, token, parcel);
             }
+            _ if self.is_given_up(shard, outbox) => {
+                self.room.release(shard, parcel.command.len());
+                return Err(Status::NoLeader);
+            }
             _ => {
                 let parked = Parked { number, ..Parked::new(token, parcel) };
                 self.routes[usize::from(shard.0)].parked.push_back(parked);
@@ -417,6 +445,12 @@ impl Router {
             }
         }
         Ok(())
+    }
+
+    /// Whether a leader of `shard` is no longer waited for.
+    fn is_given_up(&self, shard: ShardId, outbox: &Outbox) -> bool {
+        let route = &self.routes[usize::from(shard.0)];
+        route.outage.has_lasted(self.patience_ticks) && !route.reaches_leader(shard, outbox)
     }
 
     /// Asks whether the last batch has arrived, if the first parked request has to know.
@@ -521,14 +555,25 @@ impl Router {
     }
 
     /// Tries again what is parked where something has changed; hands to `run_here` what this
-    /// core's own replica now leads (it says whether it took it).
+    /// core's own replica now leads (it says whether it took it), and ends what would wait in vain.
     pub fn stir(
         &mut self,
         outbox: &Outbox,
+        verdicts: &mut Vec<Verdict>,
         mut run_here: impl FnMut(ShardId, &Parcel<'_>) -> bool,
     ) {
         for shard in std::mem::take(&mut self.stirred) {
-            self.stir_one(shard, outbox, &mut run_here);
+            match self.is_given_up(shard, outbox) {
+                true => self.refuse_parked(shard, Status::NoLeader, verdicts),
+                false => self.stir_one(shard, outbox, &mut run_here),
+            }
+        }
+    }
+
+    fn refuse_parked(&mut self, shard: ShardId, status: Status, verdicts: &mut Vec<Verdict>) {
+        for parked in self.routes[usize::from(shard.0)].parked.drain(..) {
+            self.room.release(shard, parked.command.len());
+            verdicts.push((parked.token, status));
         }
     }
 
@@ -574,6 +619,7 @@ impl Router {
             let is_parked = !route.parked.is_empty();
             stirred.extend(is_parked.then_some(shard));
             is_parked
+                || route.outage.has_begun()
                 || route.awaits_former_leader()
                 || route.denied.is_some_and(|denied| denied.is_unaware)
         });
@@ -711,6 +757,11 @@ impl Router {
             if route.replaced_ticks > REPLACED_TICKS_MAX {
                 lost.extend(route.under_way.iter().copied());
             }
+            if route.reaches_leader(shard, outbox) {
+                route.outage.reach_leader();
+            } else if route.outage.has_begun() || !route.parked.is_empty() {
+                route.outage.go_on(route.denied.is_some_and(|denied| denied.is_unaware));
+            }
             if let Some(denied) = route.denied.filter(|denied| denied.is_unaware) {
                 route.denied = None;
                 if route.view == (LeaderView { term: denied.term, leader: None }) {
@@ -796,11 +847,8 @@ impl Router {
         for id in under_way.into_iter().rev() {
             self.give_up(id, &overtakers, verdicts);
         }
-        for (shard, route) in self.routes.iter_mut().enumerate() {
-            for parked in route.parked.drain(..) {
-                self.room.release(ShardId(shard as u16), parked.command.len());
-                verdicts.push((parked.token, Status::ShuttingDown));
-            }
+        for shard in (0..self.routes.len() as u16).map(ShardId) {
+            self.refuse_parked(shard, Status::ShuttingDown, verdicts);
         }
     }
 

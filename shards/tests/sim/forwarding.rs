@@ -239,6 +239,46 @@ fn a_read_on_a_node_that_is_left_alone_is_told_that_there_is_no_leader() {
     assert_eq!(reply.map(|reply| reply.status), Some(Status::NoLeader));
 }
 
+/// Asks the second core of a node for a read. Returns its status, and whether that came at once.
+fn outcome_of_read(stage: &mut Stage, node: u16, from: ReadFrom) -> (Option<Status>, bool) {
+    let has_reply = |stage: &Stage| !stage.world.workload.for_outsiders.is_empty();
+    ask_beside_replica(stage, node, from);
+    let is_prompt = stage.pass_until(20 * MILLI, has_reply).expect("no violation");
+    stage.pass_until(5 * SECOND, has_reply).expect("no violation");
+    (stage.world.workload.for_outsiders.pop().map(|reply| reply.status), is_prompt)
+}
+
+/// The node that is asked has the replica that is left or none, and that one has led or not.
+#[test]
+fn a_shard_that_has_long_had_no_leader_holds_nobody_up_and_is_waited_for_again_once_it_had_one() {
+    for (asked, down) in [(3, [1, 2]), (1, [2, 3]), (4, [1, 2]), (4, [2, 3])] {
+        let options = Options { cores: vec![2; 4], durability: Durability::Fsync, ..quiet() };
+        let mut stage = Stage::settled(options).expect("settled");
+        stage.pass(SECOND).expect("no violation");
+        down.iter().for_each(|&node| stage.world.crash(NodeId(node), Loss::Memory));
+        stage.pass(3 * SECOND).expect("no violation");
+        let case = format!("asked {asked}, down {down:?}");
+        let mut read = |from| outcome_of_read(&mut stage, asked, from);
+        assert_eq!(read(ReadFrom::Leader), (Some(Status::NoLeader), false), "{case}");
+        assert_eq!(read(ReadFrom::Leader), (Some(Status::NoLeader), false), "{case}");
+        for pause in [100, 0, 30, 7_000] {
+            stage.pass(pause * MILLI).expect("no violation");
+            let outcome = outcome_of_read(&mut stage, asked, ReadFrom::Leader);
+            assert_eq!(outcome, (Some(Status::NoLeader), true), "{case}, after {pause} ms");
+        }
+
+        down.iter().for_each(|&node| stage.world.boot(NodeId(node)));
+        stage.pass(10 * SECOND).expect("no violation");
+        let leader = (1..=3).find(|&node| stage.leads(node)).expect("a leader");
+        if leader != asked {
+            stage.world.crash(NodeId(leader), Loss::Memory);
+            stage.pass(20 * MILLI).expect("no violation");
+        }
+        let outcome = outcome_of_read(&mut stage, asked, ReadFrom::Leader);
+        assert_eq!(outcome, (Some(Status::NotFound), leader == asked), "{case}");
+    }
+}
+
 /// A leader refuses a batch while an older one that it has refused is under way. Node 3 always has
 /// several under way, and hears late that the leadership has left node 1 and come back.
 #[test]

@@ -6,6 +6,7 @@ use crate::ids::CoreIndex;
 use crate::placement::Placement;
 
 const SHARD: ShardId = ShardId(0);
+const PATIENCE_TICKS: u32 = 80;
 
 fn at(node: u16) -> Address {
     Address { node: NodeId(node), core: CoreIndex(0) }
@@ -28,7 +29,7 @@ fn outbox() -> Outbox {
 fn a_leader_that_did_not_know_of_its_office_is_asked_again() {
     // What it said was older than its election: of a former term, or as a candidate of this.
     for theirs in [view(3, None), view(3, Some(2)), view(4, None)] {
-        let mut router = Router::new(at(9), 1, 1 << 20, 0);
+        let mut router = Router::new(at(9), 1, 1 << 20, PATIENCE_TICKS, 0);
         assert!(router.observe(SHARD, view(4, Some(1))));
         router.disbelieve(SHARD, at(1), theirs);
         assert_eq!(router.view(SHARD), view(4, None), "not at once");
@@ -50,7 +51,7 @@ fn a_lost_read_is_not_tried_again_behind_a_later_request_that_was_answered() {
     // In a batch of its own, which has ended, or in one with something that is unanswered.
     for (is_alone, is_read) in [(true, false), (false, false), (true, true), (false, true)] {
         let mut outbox = outbox();
-        let mut router = Router::new(at(2), 1, 1 << 20, 0);
+        let mut router = Router::new(at(2), 1, 1 << 20, PATIENCE_TICKS, 0);
         assert!(router.observe(SHARD, view(4, Some(1))));
         ask(&mut router, &outbox, 1, true, false);
         ask(&mut router, &outbox, 2, true, false);
@@ -66,7 +67,7 @@ fn a_lost_read_is_not_tried_again_behind_a_later_request_that_was_answered() {
         let verdicts: Vec<_> = verdicts.iter().map(|(token, _)| token.connection).collect();
         assert_eq!(verdicts, [1], "what followed it has run");
         outbox.link_down(at(1));
-        router.stir(&outbox, |_, _| false);
+        router.stir(&outbox, &mut Vec::new(), |_, _| false);
         let parked = router.routes[0].parked.iter().map(|parked| parked.token.connection);
         assert!(parked.eq((2..=3).take(2 - usize::from(is_alone))), "others go around again");
     }
@@ -75,7 +76,7 @@ fn a_lost_read_is_not_tried_again_behind_a_later_request_that_was_answered() {
 #[test]
 fn requests_that_travel_together_have_their_own_deadlines() {
     let mut outbox = outbox();
-    let mut router = Router::new(at(2), 1, 1 << 20, 0);
+    let mut router = Router::new(at(2), 1, 1 << 20, PATIENCE_TICKS, 0);
     assert!(router.observe(SHARD, view(4, Some(1))));
     let requests = [(10, false), (10, true), (10, false), (20, false), (20, false), (30, false)];
     for (connection, (deadline, is_read)) in (0..).zip(requests) {
@@ -109,7 +110,7 @@ fn requests_that_travel_together_have_their_own_deadlines() {
 #[test]
 fn early_answers_are_forgotten_although_there_are_always_some() {
     let mut outbox = outbox();
-    let mut router = Router::new(at(2), 1, 1 << 20, 0);
+    let mut router = Router::new(at(2), 1, 1 << 20, PATIENCE_TICKS, 0);
     assert!(router.observe(SHARD, view(4, Some(1))));
     // A write and a read of new connections. The read is answered at once, the write late.
     for round in 0..100 {
@@ -128,7 +129,7 @@ fn early_answers_are_forgotten_although_there_are_always_some() {
 #[test]
 fn a_leader_that_stands_still_holds_nobody_up_once_it_was_replaced() {
     let mut outbox = outbox();
-    let mut router = Router::new(at(2), 1, 1 << 20, 0);
+    let mut router = Router::new(at(2), 1, 1 << 20, PATIENCE_TICKS, 0);
     router.observe(SHARD, view(4, Some(1)));
     ask(&mut router, &outbox, 1, false, false);
     ask(&mut router, &outbox, 2, true, false);
@@ -147,7 +148,7 @@ fn a_leader_that_stands_still_holds_nobody_up_once_it_was_replaced() {
             .map(|(token, status)| (token.connection, *status))
             .eq([(1, Status::LinkLost)])
     );
-    router.stir(&outbox, |_, _| false);
+    router.stir(&outbox, &mut Vec::new(), |_, _| false);
     let sent = router.batches.values().map(|batch| (batch.to, batch.items.len()));
     assert!(sent.eq([(at(3), 2)]), "the read and the request behind it");
 }
@@ -155,7 +156,7 @@ fn a_leader_that_stands_still_holds_nobody_up_once_it_was_replaced() {
 #[test]
 fn no_request_overtakes_another_on_the_other_lane() {
     let mut outbox = outbox();
-    let mut router = Router::new(at(2), 1, 1 << 20, 0);
+    let mut router = Router::new(at(2), 1, 1 << 20, PATIENCE_TICKS, 0);
     assert!(router.observe(SHARD, view(4, Some(1))));
     // Takes a request, if there is one, and returns the lanes of what is sent.
     let mut turn = |router: &mut Router, command: Option<&[u8]>| {
@@ -165,7 +166,7 @@ fn no_request_overtakes_another_on_the_other_lane() {
             let parcel = Parcel { origin, ordered: true, is_read: false, command, deadline };
             assert_eq!(router.route(SHARD, token, &parcel, &outbox), Ok(()));
         }
-        router.stir(&outbox, |_, _| false);
+        router.stir(&outbox, &mut Vec::new(), |_, _| false);
         router.seal(&mut outbox);
         let mut outputs = Outputs::default();
         outbox.flush(&mut outputs);
@@ -199,7 +200,7 @@ fn no_request_overtakes_another_on_the_other_lane() {
 #[test]
 fn what_comes_back_in_any_order_goes_around_in_its_own_and_before_newer_requests() {
     let mut outbox = outbox();
-    let mut router = Router::new(at(2), 1, 1 << 20, 0);
+    let mut router = Router::new(at(2), 1, 1 << 20, PATIENCE_TICKS, 0);
     router.observe(SHARD, view(4, Some(1)));
     for batch in 0..3 {
         (0..2).for_each(|ordinal| ask(&mut router, &outbox, 2 * batch + ordinal, true, false));
@@ -211,7 +212,7 @@ fn what_comes_back_in_any_order_goes_around_in_its_own_and_before_newer_requests
         for ordinal in 0..2 {
             assert_eq!(router.answer(batch, at(1), ordinal, Status::NotLeader), None);
         }
-        router.stir(&outbox, |_, _| false);
+        router.stir(&outbox, &mut Vec::new(), |_, _| false);
     }
     let sent = router.batches.values().flat_map(|batch| &batch.items);
     assert!(sent.map(|sent| sent.token.connection).eq(0..9));
