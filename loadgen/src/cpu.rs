@@ -2,7 +2,7 @@
 //!
 //! A thread that uses little CPU can still be the bottleneck: on a machine that others use, too,
 //! it may be ready to run and not get to. Linux counts that wait per thread; where the kernel does
-//! not, it counts as none.
+//! not, it counts as none. A container's quota stops it as well, and for long at a time.
 
 /// CPU time in nanoseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -13,6 +13,8 @@ pub struct CpuTime {
     pub system_ns: u64,
     /// Ready to run, and waiting for a CPU.
     pub waited_ns: u64,
+    /// How often a quota has stopped the process.
+    pub throttled_periods: u64,
 }
 
 impl CpuTime {
@@ -32,6 +34,7 @@ impl CpuTime {
             user_ns: nanoseconds(usage.ru_utime),
             system_ns: nanoseconds(usage.ru_stime),
             waited_ns: waited_ns().unwrap_or(0),
+            throttled_periods: cgroup::Groups::of_process().throttled_periods(),
         }
     }
 
@@ -41,6 +44,7 @@ impl CpuTime {
             user_ns: self.user_ns.saturating_sub(earlier.user_ns),
             system_ns: self.system_ns.saturating_sub(earlier.system_ns),
             waited_ns: self.waited_ns.saturating_sub(earlier.waited_ns),
+            throttled_periods: self.throttled_periods.saturating_sub(earlier.throttled_periods),
         }
     }
 

@@ -231,6 +231,9 @@ pub struct Generator {
     pub waiting_thread: f64,
     /// Each thread's part of a core, and the part of its time that it waited for one.
     pub threads: Vec<ThreadUse>,
+    /// How often a quota of processor time has stopped it.
+    #[serde(default)]
+    pub throttled_periods: u64,
     /// How much after its time a send counts as late, in nanoseconds.
     pub late_after_ns: u64,
     /// Sends later than that by the generator's own fault.
@@ -664,6 +667,7 @@ impl Report {
             busiest_thread: threads.iter().map(|thread| thread.cpu).fold(0.0, f64::max),
             waiting_thread: threads.iter().map(|thread| thread.waited).fold(0.0, f64::max),
             threads,
+            throttled_periods: summaries.iter().map(|s| s.cpu.throttled_periods).fold(0, u64::max),
             late_after_ns: self.late_after_ns,
             late_sends: counts.late_sends,
             late_share: counts.late_sends as f64 / due.max(1) as f64,
@@ -741,7 +745,7 @@ mod tests {
     }
 
     fn summary(user_ns: u64, waited_ns: u64) -> Summary {
-        let cpu = CpuTime { user_ns, system_ns: 0, waited_ns };
+        let cpu = CpuTime { user_ns, waited_ns, ..CpuTime::default() };
         Summary { cpu, measured_ns: SECOND_NS, end_ns: SECOND_NS, ..Summary::default() }
     }
 
@@ -753,6 +757,17 @@ mod tests {
         }
         interval.counts.reads = 1000;
         interval
+    }
+
+    #[test]
+    fn the_stops_of_a_quota_are_named_however_little_the_threads_did() {
+        let stopped = || {
+            let mut summary = summary(SECOND_NS / 10, 0);
+            summary.cpu.throttled_periods = 7;
+            summary
+        };
+        let report = report(&[stopped(), stopped()], &second());
+        assert!(report.generator.is_bottleneck && report.warnings[0].contains("time 7 times"));
     }
 
     #[test]
@@ -814,6 +829,16 @@ mod tests {
         let rated: Vec<bool> = report.seconds.iter().map(has_rate).collect();
         assert_eq!(rated, [true, true, false]);
         assert_eq!(report.render_over_time().matches("5144").count(), 1);
+    }
+
+    #[test]
+    fn the_columns_of_a_long_run_stay_in_line() {
+        let mut report = report(&[summary(1000, 0)], &second());
+        let late = SecondSummary { start_s: 3599.0, end_s: 3600.0, ..report.seconds[0].clone() };
+        report.seconds.push(late);
+        let table = report.render_over_time();
+        let ends: Vec<_> = table.lines().filter_map(|line| line.rfind(' ')).collect();
+        assert_eq!(ends, [ends[0]; 3], "{table}");
     }
 
     #[test]

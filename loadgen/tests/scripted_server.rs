@@ -336,7 +336,8 @@ fn wrong_values_are_found_where_asked_and_other_data_is_mentioned() {
     assert_eq!((verified.errors.protocol, verified.all.count), (100, 0));
     let trusting = measure(base.clone());
     assert_eq!((trusting.errors.protocol, trusting.all.count), (0, 100));
-    assert!(trusting.warnings.is_empty(), "{:?}", trusting.warnings);
+    let of_the_machine = usize::from(trusting.generator.throttled_periods > 0);
+    assert_eq!(trusting.warnings.len(), of_the_machine, "{:?}", trusting.warnings);
     let other = measure(Options { value_size: ValueSize { min: 9, max: 9 }, ..base });
     assert!(other.warnings.iter().any(|text| text.contains("--prefill")), "{:?}", other.warnings);
 }

@@ -264,6 +264,9 @@ fn write_node(
     let name = "coracle_dropped_log_lines_total";
     write_head(page, name, Kind::Counter, "Log lines that their reader was too slow for.")?;
     writeln!(page, "{name} {}", logging::dropped_lines())?;
+    let name = "coracle_throttled_periods_total";
+    write_head(page, name, Kind::Counter, "Times that a quota of processor time was used up.")?;
+    writeln!(page, "{name} {}", cgroup::Groups::of_process().throttled_periods())?;
     if let Some(bytes) = process::resident_bytes() {
         let name = "process_resident_memory_bytes";
         write_head(page, name, Kind::Gauge, "Resident memory of the process.")?;

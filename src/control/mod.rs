@@ -24,6 +24,7 @@ mod metrics;
 mod proof;
 mod readiness;
 mod recover;
+mod slowness;
 mod stop;
 mod transfer;
 pub mod view;
@@ -238,12 +239,13 @@ async fn run(
     let sampling = async {
         let mut period = tokio::time::interval(collector::SAMPLE_PERIOD);
         period.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut watch = leaderless::Watch::default();
+        let (mut leaders, mut pace) = (leaderless::Watch::default(), slowness::Watch::default());
         loop {
             period.tick().await;
             face.collector.sample().await;
             limits::check_memory(&face.collector).await;
-            watch.look(&face.collector).await;
+            leaders.look(&face.collector).await;
+            pace.look(&face.collector).await;
         }
     };
     tokio::select! {

@@ -44,6 +44,13 @@ impl Report {
                 waited * 100.0
             ));
         }
+        if generator.throttled_periods > 0 {
+            limits.push(format!(
+                "the load generator used up its container's quota of processor time {} times, and \
+                 was stopped until the next period; latencies include those stops",
+                generator.throttled_periods
+            ));
+        }
         if generator.late_share > LATE_SHARE {
             limits.push(format!(
                 "the load generator was late: {} requests ({:.1} %) were sent more than {} after \
