@@ -57,7 +57,8 @@ pub fn run(options: LimitsOptions) -> Result<(), CommandError> {
     let (evicted, eviction) = (grouped(view.evicted), view.eviction);
     writeln!(
         io::stdout(),
-        "{used} of {limit} are in use on this node; {evicted} keys evicted by {eviction}"
+        "{used} are in use on this node, and a node may hold up to {limit}; \
+         {evicted} keys evicted by {eviction}"
     )?;
     Ok(())
 }

@@ -103,7 +103,7 @@ fn the_command_line_changes_the_limit_of_all_nodes_or_says_why_not() {
     let extra = vec!["--value-bytes-max=1KiB".to_owned()];
     let cluster = Cluster::start(Shape { memory: "8MiB", extra, ..Shape::default() });
     let (is_done, text) = limits(&cluster, 1, &[]);
-    assert!(is_done && text.contains("of 8.00 MiB are in use"), "{text}");
+    assert!(is_done && text.contains("may hold up to 8.00 MiB"), "{text}");
     let (is_done, text) = limits(&cluster, 1, &["set", "--memory", "12MiB"]);
     assert!(is_done && text.contains("of 12.0 MiB"), "{text}");
     cluster.wait("another node shows it", DEADLINE, || {
