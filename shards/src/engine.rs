@@ -608,6 +608,9 @@ impl Core {
             return;
         }
         let is_of_sibling = siblings::is_for_replica(header.batch);
+        if !is_of_sibling {
+            self.router.hear(header.shard, from);
+        }
         let tells_leader =
             !is_of_sibling && !self.router.is_of_former_terms(header.shard, header.batch);
         let replies_before = outputs.replies.headers.len();

@@ -243,7 +243,8 @@ impl Route {
     }
 
     fn reaches_leader(&self, shard: ShardId, outbox: &Outbox) -> bool {
-        self.view.leader.is_some_and(|node| outbox.reaches(outbox.home(shard, node)))
+        let is_linked = |node| outbox.reaches(outbox.home(shard, node));
+        self.view.leader.is_some_and(is_linked) && !self.outage.is_silent
     }
 
     fn is_denied(&self, view: LeaderView) -> bool {
@@ -272,6 +273,8 @@ pub struct Router {
     filled: Vec<u64>,
     /// Batches for which this turn asks for a receipt.
     receipts: Vec<u64>,
+    /// Silent leaders that it asks for one.
+    probes: Vec<(ShardId, Address)>,
     room: Room,
     /// For how many ticks of an outage requests are parked.
     patience_ticks: u32,
@@ -305,6 +308,7 @@ impl Router {
             next_number_in_front: (1 << 63) - 1,
             filled: Vec::new(),
             receipts: Vec::new(),
+            probes: Vec::new(),
             room: Room::new(shards, held_bytes_max),
             patience_ticks,
             stirred: Vec::new(),
@@ -426,16 +430,15 @@ impl Router {
         parcel: &Parcel<'_>,
         outbox: &Outbox,
     ) -> Result<(), Status> {
+        if self.is_given_up(shard, outbox) {
+            return Err(Status::NoLeader);
+        }
         self.room.take(shard, parcel.command.len())?;
         let number = self.next_number;
         self.next_number += 1;
         match self.destination(shard, parcel.command, outbox) {
             Some(way) if self.routes[usize::from(shard.0)].parked.is_empty() => {
                 self.send(shard, way, number, token, parcel);
-            }
-            _ if self.is_given_up(shard, outbox) => {
-                self.room.release(shard, parcel.command.len());
-                return Err(Status::NoLeader);
             }
             _ => {
                 let parked = Parked { number, ..Parked::new(token, parcel) };
@@ -648,6 +651,21 @@ impl Router {
                 frame.requests(header, std::iter::empty());
             }
         }
+        for (shard, to) in self.probes.drain(..) {
+            let batch = self.next_batch;
+            self.next_batch += 1;
+            if let Some(frame) = outbox.frame(to, Lane::Turn) {
+                frame.requests(RequestsHeader { shard, batch, oldest: batch }, std::iter::empty());
+            }
+        }
+    }
+
+    /// Answers about `shard` have come, however late.
+    pub fn hear(&mut self, shard: ShardId, from: Address) {
+        let route = &mut self.routes[usize::from(shard.0)];
+        if route.outage.is_silent && route.view.leader == Some(from.node) {
+            route.outage.end();
+        }
     }
 
     /// Takes the answer to one request of a batch: the token to answer, or `None` where it was
@@ -757,6 +775,8 @@ impl Router {
             if route.replaced_ticks > REPLACED_TICKS_MAX {
                 lost.extend(route.under_way.iter().copied());
             }
+            self.probes
+                .extend(leader.filter(|_| route.outage.is_probe_due()).map(|to| (shard, to)));
             if route.reaches_leader(shard, outbox) {
                 route.outage.reach_leader();
             } else if route.outage.has_begun() || !route.parked.is_empty() {
@@ -860,6 +880,9 @@ impl Router {
             let was_sent = !self.filled.contains(&id);
             if was_sent {
                 batch.expire(now, verdicts);
+                let route = &mut self.routes[usize::from(batch.shard.0)];
+                route.outage.is_silent |= route.view.leader == Some(batch.to.node);
+                self.waiting.insert(batch.shard);
             }
             ended.extend((!was_sent || batch.unanswered == 0).then_some(id));
         }

@@ -279,6 +279,25 @@ fn a_shard_that_has_long_had_no_leader_holds_nobody_up_and_is_waited_for_again_o
     }
 }
 
+#[test]
+fn a_leader_that_stands_still_with_its_majority_holds_nobody_up_for_long() {
+    let mut stage = Stage::settled(Options { cores: vec![2; 4], ..quiet() }).expect("settled");
+    stage.pass(SECOND).expect("no violation");
+    [1, 2].iter().for_each(|&node| stage.world.freeze(at(node), 20 * SECOND));
+    for asked in [3, 4] {
+        let outcome = outcome_of_read(&mut stage, asked, ReadFrom::Leader);
+        assert_eq!(outcome, (Some(Status::ReadTimeout), false), "{asked}");
+        stage.pass(5 * SECOND).expect("no violation");
+        let outcome = outcome_of_read(&mut stage, asked, ReadFrom::Leader);
+        assert_eq!(outcome, (Some(Status::NoLeader), true), "{asked}");
+    }
+    stage.pass(15 * SECOND).expect("no violation");
+    for asked in [3, 4] {
+        let outcome = outcome_of_read(&mut stage, asked, ReadFrom::Leader);
+        assert_eq!(outcome, (Some(Status::NotFound), true), "{asked}");
+    }
+}
+
 /// A leader refuses a batch while an older one that it has refused is under way. Node 3 always has
 /// several under way, and hears late that the leadership has left node 1 and come back.
 #[test]

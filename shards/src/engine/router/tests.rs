@@ -217,3 +217,29 @@ fn what_comes_back_in_any_order_goes_around_in_its_own_and_before_newer_requests
     let sent = router.batches.values().flat_map(|batch| &batch.items);
     assert!(sent.map(|sent| sent.token.connection).eq(0..9));
 }
+
+#[test]
+fn a_leader_that_has_left_a_request_unanswered_is_asked_until_it_says_anything() {
+    let mut outbox = outbox();
+    let mut router = Router::new(at(2), 1, 1 << 20, PATIENCE_TICKS, 0);
+    assert!(router.observe(SHARD, view(4, Some(1))));
+    ask(&mut router, &outbox, 1, true, false);
+    router.seal(&mut outbox);
+    outbox.flush(&mut Outputs::default());
+    router.expire(Nanos(u64::MAX), &mut Vec::new());
+    let mut frames_in_a_patience = |router: &mut Router| {
+        let mut outputs = Outputs::default();
+        for _ in 0..PATIENCE_TICKS {
+            router.stir_all();
+            router.tick(&outbox, &mut Vec::new());
+            router.seal(&mut outbox);
+            outbox.flush(&mut outputs);
+        }
+        (outputs.frames.len(), router.is_given_up(SHARD, &outbox))
+    };
+    assert_eq!(frames_in_a_patience(&mut router), (8, true));
+    router.hear(SHARD, at(3));
+    assert_eq!(frames_in_a_patience(&mut router), (8, true), "that one does not lead");
+    router.hear(SHARD, at(1));
+    assert_eq!(frames_in_a_patience(&mut router), (0, false));
+}
