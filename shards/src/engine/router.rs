@@ -795,6 +795,11 @@ impl Router {
 
     /// A link is gone, and what was under way on it.
     pub fn link_down(&mut self, to: Address, verdicts: &mut Vec<Verdict>) {
+        // A leader that makes a new link runs, and need not be asked whether it does.
+        for &shard in &self.waiting {
+            let route = &mut self.routes[usize::from(shard.0)];
+            route.outage.is_silent &= route.target != Some(to);
+        }
         let lost = self.batches.iter().filter(|(_, b)| b.to == to).map(|(&id, _)| id).collect();
         self.lose(lost, verdicts);
     }

@@ -243,3 +243,19 @@ fn a_leader_that_has_left_a_request_unanswered_is_asked_until_it_says_anything()
     router.hear(SHARD, at(1));
     assert_eq!(frames_in_a_patience(&mut router), (0, false));
 }
+
+#[test]
+fn a_silent_leader_whose_link_has_broken_is_asked_again_as_soon_as_there_is_a_new_one() {
+    let mut outbox = outbox();
+    let mut router = Router::new(at(2), 1, 1 << 20, PATIENCE_TICKS, 0);
+    assert!(router.observe(SHARD, view(4, Some(1))));
+    ask(&mut router, &outbox, 1, true, false);
+    router.seal(&mut outbox);
+    router.expire(Nanos(u64::MAX), &mut Vec::new());
+    (0..PATIENCE_TICKS).for_each(|_| router.tick(&outbox, &mut Vec::new()));
+    outbox.link_down(at(1));
+    router.link_down(at(1), &mut Vec::new());
+    assert!(router.is_given_up(SHARD, &outbox));
+    outbox.link_up(at(1), 1);
+    ask(&mut router, &outbox, 1, true, false);
+}
