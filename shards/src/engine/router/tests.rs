@@ -259,3 +259,24 @@ fn a_silent_leader_whose_link_has_broken_is_asked_again_as_soon_as_there_is_a_ne
     outbox.link_up(at(1), 1);
     ask(&mut router, &outbox, 1, true, false);
 }
+
+#[test]
+fn an_outage_behind_a_leader_that_has_stepped_down_ends_with_the_word_of_the_next() {
+    for is_own_replica in [false, true] {
+        let mut outbox = outbox();
+        let mut router = Router::new(at(2), 1, 1 << 20, PATIENCE_TICKS, 0);
+        assert!(router.observe(SHARD, view(4, Some(1))));
+        router.disbelieve(SHARD, at(1), view(4, None));
+        ask(&mut router, &outbox, 1, true, false);
+        for _ in 0..PATIENCE_TICKS {
+            router.tick(&outbox, &mut Vec::new());
+            router.tick(&outbox, &mut Vec::new());
+            router.disbelieve(SHARD, at(1), view(4, None));
+        }
+        assert!(router.is_given_up(SHARD, &outbox));
+        let observe = if is_own_replica { Router::observe_own } else { Router::observe };
+        assert!(observe(&mut router, SHARD, view(5, Some(3))));
+        outbox.link_down(at(3));
+        assert!(!router.is_given_up(SHARD, &outbox), "the next election is waited for");
+    }
+}
