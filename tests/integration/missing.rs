@@ -1,4 +1,5 @@
-//! A node that is down shows wherever an operator may look before taking the next one down.
+//! A node that is down shows wherever an operator may look before taking the next one down, and a
+//! shard that is lost with a second one holds nobody up.
 
 use std::process::Command;
 use std::time::Duration;
@@ -68,4 +69,29 @@ fn a_node_that_is_down_is_shown_as_such() {
 
     cluster.start_node(2);
     cluster.wait("nobody is missed any more", DEADLINE, || nobody_is_missed(&cluster));
+}
+
+/// With a deadline's wait for each read of the lost shard, these would take many minutes.
+#[test]
+fn a_connection_goes_on_with_the_other_shards_while_one_is_lost() {
+    let mut cluster = Cluster::start(Shape { nodes: 5, ..Shape::default() });
+    // The shard of `b` is on nodes 2, 3 and 4, and led by the first. That of `a` has a majority.
+    cluster.wait_until_leading(2, 1);
+    cluster.freeze(2);
+    cluster.kill(4);
+    let mut connections = [1, 3].map(|node| (cluster.resp(node, 7400), 0));
+    cluster.wait("hundreds of reads of either shard have ended", 3 * DEADLINE, || {
+        for (connection, rounds) in &mut connections {
+            let mut read = |key| connection.call(&[b"GET", key]).expect("a reply");
+            let is_refused = read(b"b").error().starts_with("CLUSTERDOWN");
+            *rounds += u32::from(is_refused && read(b"a") == Value::Nil);
+        }
+        connections.iter().all(|(_, rounds)| *rounds >= 200)
+    });
+    cluster.thaw(2);
+    for (connection, _) in &mut connections {
+        cluster.wait("the shard serves again", DEADLINE, || {
+            connection.call(&[b"GET", b"b"]).expect("a reply") == Value::Nil
+        });
+    }
 }
