@@ -242,11 +242,6 @@ impl Route {
         !self.under_way.is_empty() && self.target.map(|to| to.node) != self.view.leader
     }
 
-    fn reaches_leader(&self, shard: ShardId, outbox: &Outbox) -> bool {
-        let is_linked = |node| outbox.reaches(outbox.home(shard, node));
-        self.view.leader.is_some_and(is_linked) && !self.outage.is_silent
-    }
-
     fn is_denied(&self, view: LeaderView) -> bool {
         self.denied
             .is_some_and(|denied| (view.term, view.leader) == (denied.term, Some(denied.leader)))
@@ -277,7 +272,7 @@ pub struct Router {
     probes: Vec<(ShardId, Address)>,
     room: Room,
     /// For how many ticks of an outage requests are parked.
-    patience_ticks: u32,
+    patience_ticks: u64,
     /// Shards whose parked requests may find a way now.
     stirred: Vec<ShardId>,
     /// The shards that a tick has to look at: all with parked requests, with some under way to a
@@ -296,7 +291,7 @@ impl Router {
         own: Address,
         shards: u16,
         held_bytes_max: usize,
-        patience_ticks: u32,
+        patience_ticks: u64,
         first_batch: u64,
     ) -> Self {
         Router {
@@ -403,6 +398,9 @@ impl Router {
         }
         if view.leader.is_some() {
             route.outage.end();
+        } else if route.view.leader.is_some() {
+            route.outage.begin();
+            self.waiting.insert(shard);
         }
         route.view = view;
         self.waiting.extend(route.awaits_former_leader().then_some(shard));
@@ -448,12 +446,6 @@ impl Router {
             }
         }
         Ok(())
-    }
-
-    /// Whether a leader of `shard` is no longer waited for.
-    fn is_given_up(&self, shard: ShardId, outbox: &Outbox) -> bool {
-        let route = &self.routes[usize::from(shard.0)];
-        route.outage.has_lasted(self.patience_ticks) && !route.reaches_leader(shard, outbox)
     }
 
     /// Asks whether the last batch has arrived, if the first parked request has to know.
@@ -660,14 +652,6 @@ impl Router {
         }
     }
 
-    /// Answers about `shard` have come, however late.
-    pub fn hear(&mut self, shard: ShardId, from: Address) {
-        let route = &mut self.routes[usize::from(shard.0)];
-        if route.outage.is_silent && route.view.leader == Some(from.node) {
-            route.outage.end();
-        }
-    }
-
     /// Takes the answer to one request of a batch: the token to answer, or `None` where it was
     /// answered before, or will be tried again.
     pub fn answer(
@@ -775,13 +759,7 @@ impl Router {
             if route.replaced_ticks > REPLACED_TICKS_MAX {
                 lost.extend(route.under_way.iter().copied());
             }
-            self.probes
-                .extend(leader.filter(|_| route.outage.is_probe_due()).map(|to| (shard, to)));
-            if route.reaches_leader(shard, outbox) {
-                route.outage.reach_leader();
-            } else if route.outage.has_begun() || !route.parked.is_empty() {
-                route.outage.go_on(route.denied.is_some_and(|denied| denied.is_unaware));
-            }
+            self.probes.extend(route.tick_outage(leader, outbox).map(|to| (shard, to)));
             if let Some(denied) = route.denied.filter(|denied| denied.is_unaware) {
                 route.denied = None;
                 if route.view == (LeaderView { term: denied.term, leader: None }) {
@@ -795,11 +773,7 @@ impl Router {
 
     /// A link is gone, and what was under way on it.
     pub fn link_down(&mut self, to: Address, verdicts: &mut Vec<Verdict>) {
-        // A leader that makes a new link runs, and need not be asked whether it does.
-        for &shard in &self.waiting {
-            let route = &mut self.routes[usize::from(shard.0)];
-            route.outage.is_silent &= route.target != Some(to);
-        }
+        self.forget_silence(to);
         let lost = self.batches.iter().filter(|(_, b)| b.to == to).map(|(&id, _)| id).collect();
         self.lose(lost, verdicts);
     }
@@ -886,8 +860,10 @@ impl Router {
             if was_sent {
                 batch.expire(now, verdicts);
                 let route = &mut self.routes[usize::from(batch.shard.0)];
-                route.outage.is_silent |= route.view.leader == Some(batch.to.node);
-                self.waiting.insert(batch.shard);
+                if route.view.leader == Some(batch.to.node) {
+                    route.outage.silent = Some(batch.to);
+                    self.waiting.insert(batch.shard);
+                }
             }
             ended.extend((!was_sent || batch.unanswered == 0).then_some(id));
         }

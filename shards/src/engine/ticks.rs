@@ -15,7 +15,7 @@ use super::warming::Warming;
 use super::{ANNOUNCE_TICKS, Core};
 use crate::contract::{Event, Now, Outputs};
 use crate::defect::{self, Defect};
-use crate::ids::{Nanos, NodeId, ShardId};
+use crate::ids::{Address, Nanos, NodeId, ShardId};
 
 /// Ticks for which a node that said it was about to stop gets no leaderships (10 s). Stopping takes
 /// less; if it has not stopped by then, it hands over what it gets.
@@ -40,6 +40,17 @@ impl Core {
             };
             self.next_tick = Some(Nanos(delivered.0 + self.config.tick.0));
         }
+    }
+
+    /// Lets the next turn send `to` a frame that it answers whatever it holds.
+    pub fn ask_for_sign_of_life(&mut self, to: Address) {
+        self.router.probe(ShardId(0), to);
+    }
+
+    /// Nothing is heard of `node`. The outages of the shards that it has led count from now, so
+    /// that no request has to find that out for each of them.
+    pub fn miss(&mut self, node: NodeId) {
+        self.router.miss(node, &self.outbox);
     }
 
     /// One tick of every replica on this core.

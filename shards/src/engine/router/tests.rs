@@ -6,7 +6,7 @@ use crate::ids::CoreIndex;
 use crate::placement::Placement;
 
 const SHARD: ShardId = ShardId(0);
-const PATIENCE_TICKS: u32 = 80;
+const PATIENCE_TICKS: u64 = 80;
 
 fn at(node: u16) -> Address {
     Address { node: NodeId(node), core: CoreIndex(0) }
@@ -278,5 +278,35 @@ fn an_outage_behind_a_leader_that_has_stepped_down_ends_with_the_word_of_the_nex
         assert!(observe(&mut router, SHARD, view(5, Some(3))));
         outbox.link_down(at(3));
         assert!(!router.is_given_up(SHARD, &outbox), "the next election is waited for");
+    }
+}
+
+#[test]
+fn an_outage_counts_from_the_loss_of_a_leader_although_no_request_has_waited() {
+    let losses: [fn(&mut Router, &mut Outbox); 3] = [
+        |router, outbox| router.miss(NodeId(1), outbox),
+        |router, outbox| {
+            outbox.link_down(at(1));
+            router.miss(NodeId(1), outbox);
+        },
+        |router, _| assert!(router.observe_own(SHARD, view(4, None))),
+    ];
+    for (case, lose) in losses.into_iter().enumerate() {
+        let mut outbox = outbox();
+        let mut router = Router::new(at(2), 1, 1 << 20, PATIENCE_TICKS, 0);
+        let is_given_up_in_a_patience = |router: &mut Router, outbox: &Outbox| {
+            for _ in 0..PATIENCE_TICKS {
+                router.stir_all();
+                router.tick(outbox, &mut Vec::new());
+            }
+            router.is_given_up(SHARD, outbox)
+        };
+        assert!(router.observe_own(SHARD, view(1, None)));
+        assert!(!is_given_up_in_a_patience(&mut router, &outbox), "it has had no leader yet");
+        assert!(router.observe(SHARD, view(4, Some(1))));
+        router.miss(NodeId(3), &outbox);
+        assert!(!is_given_up_in_a_patience(&mut router, &outbox), "that one does not lead");
+        lose(&mut router, &mut outbox);
+        assert!(is_given_up_in_a_patience(&mut router, &outbox), "{case}");
     }
 }
