@@ -9,7 +9,9 @@
 //! [`Advertise::Node`] there is one per node instead, under its any-core port.
 //!
 //! Where no leader is known, the last known one stands in for it, or else the preferred one: a
-//! client that is sent there waits for the election instead of failing.
+//! client that is sent there waits for the election instead of failing. Where that one is down with
+//! a majority of the shard, a replica that is left does, and no core redirects: some clients would
+//! go between a dead node and the redirection to it without a pause.
 //!
 //! All clients ask for the map at once when a leader has changed, and with a thousand shards it
 //! takes a millisecond to write. So each [`Description`] is kept until something changes.
@@ -31,7 +33,7 @@ const UNLINKED_LOOKS_MIN: u8 = 3;
 /// After so many, nobody waits for the node any more. A restart mostly takes less.
 const GIVEN_UP_LOOKS_MIN: u8 = 10;
 
-/// How a node seems from this core.
+/// How a node seems from this core. Links on which it does not answer count as none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
     /// It has a link to it, or had one a moment ago.
@@ -209,13 +211,34 @@ impl ClusterMap {
         self.descriptions = Default::default();
     }
 
-    /// Notes whether any link to `node` is up. Due once a second. Unknown nodes are ignored.
+    /// Notes whether `node` is there: it has a link, and answers. Due once a second. Unknown nodes
+    /// are ignored.
     pub fn note_link(&mut self, node: NodeId, is_up: bool) {
         if let Some(position) = self.position(node) {
+            let down_before = self.down_count();
             let looks = &mut self.unlinked_looks[position];
             *looks = if is_up { 0 } else { looks.saturating_add(1) };
             self.forget_descriptions();
+            if self.down_count() != down_before {
+                self.settle_ownerships();
+            }
         }
+    }
+
+    fn is_down(&self, node: NodeId) -> bool {
+        self.health(node) == Health::Down
+    }
+
+    fn down_count(&self) -> usize {
+        self.layout.placement.nodes().iter().filter(|&&node| self.is_down(node)).count()
+    }
+
+    /// Whether `leader` of `shard` is down, and so many with it that no other will follow. One that
+    /// only this node does not reach may well serve the clients that are sent to it.
+    fn is_lost_with(&self, shard: ShardId, leader: NodeId) -> bool {
+        let placement = &self.layout.placement;
+        let down = || placement.replicas(shard).filter(|&node| self.is_down(node)).count();
+        self.is_down(leader) && 2 * down() >= placement.replication()
     }
 
     /// What clients are told of `node`.
@@ -246,8 +269,12 @@ impl ClusterMap {
             return;
         }
         self.cores[position] = cores;
-        self.edition += 1;
         self.forget_descriptions();
+        self.settle_ownerships();
+    }
+
+    fn settle_ownerships(&mut self) {
+        self.edition += 1;
         for shard in 0..self.shards.len() {
             self.shards[shard].ownership =
                 self.ownership_of(ShardId(shard as u16), self.shards[shard].view);
@@ -279,7 +306,8 @@ impl ClusterMap {
     }
 
     fn ownership_of(&self, shard: ShardId, view: LeaderView) -> Ownership {
-        let Some(leader) = view.leader else { return Ownership::Unknown };
+        let leader = view.leader.filter(|&leader| !self.is_lost_with(shard, leader));
+        let Some(leader) = leader else { return Ownership::Unknown };
         let core = self.home_core(shard, leader);
         if leader == self.layout.node && core == self.layout.core {
             return Ownership::Here;
@@ -399,6 +427,9 @@ impl ClusterMap {
     pub fn listed_owner(&self, shard: ShardId) -> Member {
         let listed =
             self.shards.get(usize::from(shard.0)).map_or(self.layout.node, |entry| entry.listed);
+        let is_lost = self.is_lost_with(shard, listed);
+        let mut left = self.layout.placement.replicas(shard).filter(|&node| !self.is_down(node));
+        let listed = is_lost.then(|| left.next()).flatten().unwrap_or(listed);
         self.as_member(listed, self.home_core(shard, listed))
     }
 
@@ -530,6 +561,25 @@ pub(crate) mod tests {
             map.leader_address(ShardId(4)),
             Some((IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2)), 7402))
         );
+    }
+
+    #[test]
+    fn nobody_is_sent_to_a_leader_that_is_down_with_a_majority_of_its_shard() {
+        let placement = Placement::new((1..=5).map(NodeId).collect(), 5).expect("a layout");
+        let hosts = vec![IpAddr::V4(Ipv4Addr::LOCALHOST); 5];
+        let mut map = ClusterMap::new(ClusterLayout { placement, hosts, ..layout(5) });
+        preferred_leaders(&mut map);
+        // Shard 1 is on nodes 2, 3 and 4.
+        let mut after = |node, is_up| {
+            (0..UNLINKED_LOOKS_MIN).for_each(|_| map.note_link(NodeId(node), is_up));
+            let is_redirected = map.ownership(ShardId(1)) != Ownership::Unknown;
+            (map.listed_owner(ShardId(1)).node.0, is_redirected)
+        };
+        assert_eq!(after(2, false), (2, true), "the others may reach it");
+        assert_eq!(after(4, false), (3, false));
+        assert_eq!(after(5, false), (2, true), "this node may be the one that is cut off");
+        assert_eq!(after(5, true), (3, false));
+        assert_eq!(after(2, true), (2, true));
     }
 
     #[test]

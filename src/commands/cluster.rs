@@ -91,7 +91,10 @@ fn slots_with_replicas(out: &mut Vec<u8>, version: Version, cluster: &ClusterMap
             first += 1;
         }
         if first <= last {
-            let members = std::iter::once(owner).chain(cluster.listed_replicas(shard));
+            // This form has no word for health, and clients would go on reading there.
+            let is_up = |member: &Member| cluster.health(member.node) != Health::Down;
+            let members =
+                std::iter::once(owner).chain(cluster.listed_replicas(shard).filter(is_up));
             entries.push(((first, last), members.collect::<Vec<_>>()));
         }
     }

@@ -685,9 +685,7 @@ impl State {
         }
         self.cluster.set_leaders(self.engine.leaders());
         self.cluster.forget_descriptions();
-        for &(node, _) in &self.peers.config().hosts {
-            self.cluster.note_link(node, self.peers.is_linked(node));
-        }
+        self.look_after_peers();
         let own = self.own_totals(last);
         *last = own;
         let totals = self.totals.publish(usize::from(self.here.core.0), own);
@@ -697,6 +695,20 @@ impl State {
         let keys_led_by_core = own.keys_led;
         self.facts.totals =
             NodeTotals { keys_led_by_core, resident_bytes, cpu_user, cpu_system, ..totals };
+    }
+
+    fn look_after_peers(&mut self) {
+        for place in 0..self.peers.config().hosts.len() {
+            let (node, _) = self.peers.config().hosts[place];
+            let look = self.peers.look_at(node);
+            self.cluster.note_link(node, look.is_there);
+            if let Some(to) = look.to_ask {
+                self.engine.ask_for_sign_of_life(to);
+            }
+            if !look.is_there {
+                self.engine.miss(node);
+            }
+        }
     }
 
     fn own_totals(&self, last: &NodeTotals) -> NodeTotals {

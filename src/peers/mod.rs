@@ -99,6 +99,8 @@ struct Standing {
     bulk: Option<Writer>,
     /// The connection that the other core has opened for its bulk.
     incoming_bulk: Option<Rc<Stream>>,
+    /// Whether anything has come since the last [look](Peers::look_at).
+    is_heard: bool,
 }
 
 impl Standing {
@@ -149,6 +151,16 @@ pub enum Sent {
     Broken(&'static str),
 }
 
+/// What a look at the links to a node finds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Look {
+    /// Whether there is one, and the node has not left a question on them unanswered. A process
+    /// that stands still keeps its links.
+    pub is_there: bool,
+    /// Who is to be asked for a sign of life, since nothing has come. It may have nothing to say.
+    pub to_ask: Option<Address>,
+}
+
 /// All links of a core.
 #[derive(Debug)]
 pub struct Peers {
@@ -156,6 +168,8 @@ pub struct Peers {
     links: BTreeMap<Address, Link>,
     cores: BTreeMap<NodeId, u16>,
     lives: BTreeMap<NodeId, Lives>,
+    /// Looks in a row that found nothing to have come from a node.
+    quiet_looks: BTreeMap<NodeId, usize>,
     serials: u64,
 }
 
@@ -167,6 +181,7 @@ impl Peers {
             links: BTreeMap::new(),
             cores: BTreeMap::new(),
             lives: BTreeMap::new(),
+            quiet_looks: BTreeMap::new(),
             serials: 0,
         }
     }
@@ -243,6 +258,21 @@ impl Peers {
         self.links.iter().any(|(to, link)| to.node == node && link.standing.is_some())
     }
 
+    /// Looks at what has come from `node` since the last look. Due once a second.
+    pub fn look_at(&mut self, node: NodeId) -> Look {
+        let (mut linked, mut is_heard) = (Vec::new(), false);
+        for (&to, link) in self.links.iter_mut().filter(|(to, _)| to.node == node) {
+            let Some(standing) = &mut link.standing else { continue };
+            is_heard |= std::mem::take(&mut standing.is_heard);
+            linked.push(to);
+        }
+        let looks = self.quiet_looks.entry(node).or_default();
+        *looks = if is_heard { 0 } else { *looks + 1 };
+        // Its cores take turns: one that is stuck does not speak for the others.
+        let to_ask = looks.checked_rem(linked.len()).map(|turn| linked[turn]);
+        Look { is_there: to_ask.is_some() && *looks < 2, to_ask: to_ask.filter(|_| !is_heard) }
+    }
+
     /// The cores that links lead to which are up.
     pub fn up(&self) -> impl Iterator<Item = Address> {
         self.links.iter().filter(|(_, link)| link.standing.is_some()).map(|(&to, _)| to)
@@ -281,7 +311,8 @@ impl Peers {
         link.serial = self.serials;
         link.nudge.raise();
         let turn = Writer::new(stream);
-        let standing = Standing { incarnation, turn, bulk: None, incoming_bulk: None };
+        let standing =
+            Standing { incarnation, turn, bulk: None, incoming_bulk: None, is_heard: true };
         let earlier = link.standing.replace(standing);
         assert!(earlier.is_none(), "the link to {to} came up twice");
         self.serials
@@ -430,12 +461,15 @@ impl Peers {
         }
     }
 
-    /// Whether what comes on `stream` counts: it belongs to the link to `from` that is up.
-    pub fn listens_to(&self, from: Address, stream: &Rc<Stream>) -> bool {
-        let standing = self.links.get(&from).and_then(|link| link.standing.as_ref());
+    /// Notes that something has come on `stream`. Says whether it counts: whether the stream
+    /// belongs to the link to `from` that is up.
+    pub fn hear(&mut self, from: Address, stream: &Rc<Stream>) -> bool {
+        let standing = self.links.get_mut(&from).and_then(|link| link.standing.as_mut());
         standing.is_some_and(|standing| {
             let streams = [standing.turn.stream(), standing.incoming_bulk.as_ref()];
-            streams.into_iter().flatten().any(|own| Rc::ptr_eq(own, stream))
+            let counts = streams.into_iter().flatten().any(|own| Rc::ptr_eq(own, stream));
+            standing.is_heard |= counts;
+            counts
         })
     }
 

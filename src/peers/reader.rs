@@ -53,7 +53,7 @@ async fn receive_frames(shared: &Shared, from: Address, stream: &Rc<Stream>) -> 
     let mut reader = Reader { from, input: Input::default(), long: None };
     let mut stride = Stride::default();
     loop {
-        let is_heard = shared.state.borrow().peers.listens_to(from, stream);
+        let is_heard = shared.state.borrow_mut().peers.hear(from, stream);
         let received = match reader.long {
             _ if !is_heard => Err(End::Dismissed),
             None => reader.receive(shared, stream),

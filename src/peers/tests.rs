@@ -112,19 +112,19 @@ fn only_connections_of_the_link_that_is_up_are_listened_to() {
         let [(first, mut first_far), (second, mut second_far)] = [pair(&set), pair(&set)];
         let [(stale, mut stale_far), (bulk, mut bulk_far)] = [pair(&set), pair(&set)];
         peers.admit_bulk(THERE, stale.clone());
-        assert!(!peers.listens_to(THERE, &stale), "there is no link");
+        assert!(!peers.hear(THERE, &stale), "there is no link");
         peers.set_up(THERE, first.clone(), 100);
-        assert!(peers.listens_to(THERE, &first) && !peers.listens_to(THERE, &stale));
+        assert!(peers.hear(THERE, &first) && !peers.hear(THERE, &stale));
         peers.admit_bulk(THERE, stale.clone());
         peers.admit_bulk(THERE, bulk.clone());
-        assert!(peers.listens_to(THERE, &bulk) && !peers.listens_to(THERE, &stale));
+        assert!(peers.hear(THERE, &bulk) && !peers.hear(THERE, &stale));
         assert!(is_closed(&mut stale_far) && !is_closed(&mut bulk_far));
 
         assert!(peers.take_down(THERE, None));
         assert!(is_closed(&mut first_far) && is_closed(&mut bulk_far));
         peers.set_up(THERE, second.clone(), 100);
-        assert!(!peers.listens_to(THERE, &first) && !peers.listens_to(THERE, &bulk));
-        assert!(peers.listens_to(THERE, &second) && !is_closed(&mut second_far));
+        assert!(!peers.hear(THERE, &first) && !peers.hear(THERE, &bulk));
+        assert!(peers.hear(THERE, &second) && !is_closed(&mut second_far));
     });
 }
 

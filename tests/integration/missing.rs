@@ -71,6 +71,26 @@ fn a_node_that_is_down_is_shown_as_such() {
     cluster.wait("nobody is missed any more", DEADLINE, || nobody_is_missed(&cluster));
 }
 
+#[test]
+fn clients_are_kept_from_a_node_that_stands_still_and_from_none_that_has_nothing_to_say() {
+    // Node 4 has no replica, and nothing to say to anybody.
+    let cluster = Cluster::start(Shape { nodes: 4, shards: 1, ..Shape::default() });
+    let is_listed = |node| {
+        let mut connection = cluster.resp(1, 7400);
+        assert!(connection.call(&[b"READONLY"]).expect("a reply").is_ok());
+        let slots = connection.call(&[b"CLUSTER", b"SLOTS"]).expect("a reply");
+        let mut members = slots.array().iter().flat_map(|range| &range.array()[2..]);
+        members.any(|member| member.array()[0].text() == cluster.address(node).to_string())
+    };
+    assert!(is_listed(2) && is_listed(3));
+    cluster.freeze(3);
+    cluster.wait("it is no replica to clients", DEADLINE, || !is_listed(3));
+    let nodes = cluster_nodes(&cluster);
+    assert!(is_listed(2) && nodes.matches("fail").count() == 1, "{nodes}");
+    cluster.thaw(3);
+    cluster.wait("it is one again", DEADLINE, || is_listed(3));
+}
+
 /// With a deadline's wait for each read of the lost shard, these would take many minutes.
 #[test]
 fn a_connection_goes_on_with_the_other_shards_while_one_is_lost() {
@@ -87,6 +107,10 @@ fn a_connection_goes_on_with_the_other_shards_while_one_is_lost() {
             *rounds += u32::from(is_refused && read(b"a") == Value::Nil);
         }
         connections.iter().all(|(_, rounds)| *rounds >= 200)
+    });
+    cluster.wait("cluster clients are not sent to the node that stands still", DEADLINE, || {
+        let reply = cluster.resp(1, 7401).call(&[b"GET", b"b"]).expect("a reply");
+        reply.error().starts_with("CLUSTERDOWN")
     });
     cluster.thaw(2);
     for (connection, _) in &mut connections {

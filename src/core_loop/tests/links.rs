@@ -343,9 +343,9 @@ fn what_was_left_unread_of_a_former_link_is_not_passed_on() {
             (near, serial)
         });
         read_turn_lane(&shared, there, &former, serial).await;
-        let state = shared.state.borrow();
+        let mut state = shared.state.borrow_mut();
         assert_eq!(state.counters.peer_frames_in, 0);
-        assert!(state.peers.listens_to(there, &present));
+        assert!(state.peers.hear(there, &present));
     });
 }
 
