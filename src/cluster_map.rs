@@ -10,8 +10,8 @@
 //!
 //! Where no leader is known, the last known one stands in for it, or else the preferred one: a
 //! client that is sent there waits for the election instead of failing. Where that one is down with
-//! a majority of the shard, a replica that is left does, and no core redirects: some clients would
-//! go between a dead node and the redirection to it without a pause.
+//! a majority of the shard, a replica that is left does, which knows whether the shard serves: some
+//! clients would go between a dead node and the redirection to it without a pause.
 //!
 //! All clients ask for the map at once when a leader has changed, and with a thousand shards it
 //! takes a millisecond to write. So each [`Description`] is kept until something changes.
@@ -233,12 +233,15 @@ impl ClusterMap {
         self.layout.placement.nodes().iter().filter(|&&node| self.is_down(node)).count()
     }
 
-    /// Whether `leader` of `shard` is down, and so many with it that no other will follow. One that
-    /// only this node does not reach may well serve the clients that are sent to it.
-    fn is_lost_with(&self, shard: ShardId, leader: NodeId) -> bool {
+    /// To whom clients are sent for `leader`: to itself, unless it seems to be down with a majority
+    /// of `shard`. Then to a replica that is left, if there is one.
+    fn stand_in(&self, shard: ShardId, leader: NodeId) -> Option<NodeId> {
         let placement = &self.layout.placement;
         let down = || placement.replicas(shard).filter(|&node| self.is_down(node)).count();
-        self.is_down(leader) && 2 * down() >= placement.replication()
+        match self.is_down(leader) && 2 * down() >= placement.replication() {
+            true => placement.replicas(shard).find(|&node| !self.is_down(node)),
+            false => Some(leader),
+        }
     }
 
     /// What clients are told of `node`.
@@ -306,13 +309,14 @@ impl ClusterMap {
     }
 
     fn ownership_of(&self, shard: ShardId, view: LeaderView) -> Ownership {
-        let leader = view.leader.filter(|&leader| !self.is_lost_with(shard, leader));
-        let Some(leader) = leader else { return Ownership::Unknown };
-        let core = self.home_core(shard, leader);
-        if leader == self.layout.node && core == self.layout.core {
-            return Ownership::Here;
+        let node = view.leader.and_then(|leader| self.stand_in(shard, leader));
+        let Some(node) = node else { return Ownership::Unknown };
+        let core = self.home_core(shard, node);
+        match (node, core) == (self.layout.node, self.layout.core) {
+            true if view.leader == Some(node) => Ownership::Here,
+            true => Ownership::Unknown,
+            false => Ownership::Elsewhere(Member { node, core }),
         }
-        Ownership::Elsewhere(Member { node: leader, core })
     }
 
     /// What was fixed at the start.
@@ -427,9 +431,7 @@ impl ClusterMap {
     pub fn listed_owner(&self, shard: ShardId) -> Member {
         let listed =
             self.shards.get(usize::from(shard.0)).map_or(self.layout.node, |entry| entry.listed);
-        let is_lost = self.is_lost_with(shard, listed);
-        let mut left = self.layout.placement.replicas(shard).filter(|&node| !self.is_down(node));
-        let listed = is_lost.then(|| left.next()).flatten().unwrap_or(listed);
+        let listed = self.stand_in(shard, listed).unwrap_or(listed);
         self.as_member(listed, self.home_core(shard, listed))
     }
 
@@ -572,14 +574,18 @@ pub(crate) mod tests {
         // Shard 1 is on nodes 2, 3 and 4.
         let mut after = |node, is_up| {
             (0..UNLINKED_LOOKS_MIN).for_each(|_| map.note_link(NodeId(node), is_up));
-            let is_redirected = map.ownership(ShardId(1)) != Ownership::Unknown;
-            (map.listed_owner(ShardId(1)).node.0, is_redirected)
+            let owner = map.listed_owner(ShardId(1));
+            assert_eq!(map.ownership(ShardId(1)), Ownership::Elsewhere(owner));
+            owner.node.0
         };
-        assert_eq!(after(2, false), (2, true), "the others may reach it");
-        assert_eq!(after(4, false), (3, false));
-        assert_eq!(after(5, false), (2, true), "this node may be the one that is cut off");
-        assert_eq!(after(5, true), (3, false));
-        assert_eq!(after(2, true), (2, true));
+        assert_eq!(after(2, false), 2, "the others may reach it");
+        assert_eq!(after(4, false), 3);
+        assert_eq!(after(5, false), 2, "this node may be the one that is cut off");
+        assert_eq!(after(5, true), 3);
+        assert_eq!(after(2, true), 2);
+        after(5, false);
+        // Of shard 3, node 1 is left: it neither leads nor redirects to itself.
+        assert_eq!(map.ownership(ShardId(3)), Ownership::Unknown);
     }
 
     #[test]

@@ -110,8 +110,10 @@ fn a_connection_goes_on_with_the_other_shards_while_one_is_lost() {
     });
     cluster.wait("cluster clients are not sent to the node that stands still", DEADLINE, || {
         let reply = cluster.resp(1, 7401).call(&[b"GET", b"b"]).expect("a reply");
-        reply.error().starts_with("CLUSTERDOWN")
+        reply.error().ends_with(&format!(" {}", cluster.socket(3, 7401)))
     });
+    let reply = cluster.resp(3, 7401).call(&[b"GET", b"b"]).expect("a reply");
+    assert!(reply.error().starts_with("CLUSTERDOWN"), "{reply:?}");
     cluster.thaw(2);
     for (connection, _) in &mut connections {
         cluster.wait("the shard serves again", DEADLINE, || {
