@@ -105,9 +105,9 @@ fn the_command_line_changes_the_limit_of_all_nodes_or_says_why_not() {
     let (is_done, text) = limits(&cluster, 1, &[]);
     assert!(is_done && text.contains("may hold up to 8.00 MiB"), "{text}");
     let (is_done, text) = limits(&cluster, 1, &["set", "--memory", "12MiB"]);
-    assert!(is_done && text.contains("of 12.0 MiB"), "{text}");
+    assert!(is_done && text.contains("up to 12.0 MiB"), "{text}");
     cluster.wait("another node shows it", DEADLINE, || {
-        limits(&cluster, 2, &[]).1.contains("of 12.0 MiB")
+        limits(&cluster, 2, &[]).1.contains("up to 12.0 MiB")
     });
     let (is_done, text) = limits(&cluster, 3, &["set"]);
     assert!(!is_done && text.contains("--memory") && text.contains("--eviction"), "{text}");
