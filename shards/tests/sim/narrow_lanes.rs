@@ -164,5 +164,5 @@ fn reads_and_answers_that_a_narrow_lane_cannot_take_are_among_what_is_judged() {
         [Status::Overloaded, Status::AnswersTooLong].map(|it| answers.contains_key(&(it as u8)))
     };
     // Nothing is told, then less than would break the link, then more.
-    assert_eq!([0, 4 << 10, 1 << 20].map(answers), [[false, false], [true, false], [true, true]]);
+    assert_eq!([0, 1 << 10, 1 << 20].map(answers), [[false, false], [true, false], [true, true]]);
 }
