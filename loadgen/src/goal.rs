@@ -33,6 +33,9 @@ const BACKLOG_SHARE_MAX: f64 = 0.02;
 
 /// Requests of a trial that lie beyond a quantile, at least. With fewer, luck decides.
 const TAIL_REQUESTS_MIN: f64 = 3.0;
+/// Failures too many that a trial must have room for, once they have been seen. Where so many are
+/// to be expected, about one trial in a thousand has none.
+const EXCESS_FAILURES_MIN: f64 = 7.0;
 
 /// A figure and the most it may be.
 #[derive(Clone, Debug, PartialEq)]
@@ -71,6 +74,16 @@ impl Goal {
         match self.figure {
             Figure::Quantile(part) if part < 1.0 => (TAIL_REQUESTS_MIN / (1.0 - part)).round(),
             _ => 0.0,
+        }
+    }
+
+    /// How many a later run needs to show that errors which missed it in this one have ceased. That
+    /// is never more than this one had.
+    pub(crate) fn requests_min_after(&self, report: &Report) -> f64 {
+        let excess = self.measured(report) - self.most;
+        match self.is_about_errors() && excess > 0.0 {
+            true => (EXCESS_FAILURES_MIN / excess).min((report.failed() + report.all.count) as f64),
+            false => 0.0,
         }
     }
 

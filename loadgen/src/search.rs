@@ -5,7 +5,8 @@
 //! bounded, and each of them ends by itself, so the search does, too.
 //!
 //! A quantile says nothing where hardly a request lies beyond it, and halving would end at a rate
-//! at which a trial is lucky. So trials at low rates last longer, and lower ones are not tried.
+//! at which a trial is lucky. The same holds for a server that refuses a small share at any rate.
+//! So trials at low rates last longer, and lower ones are not tried.
 //!
 //! A trial that missed a goal while the generator itself was late or had no core to run on says
 //! nothing about the server. It is made once more; if that says no more, the rate bounds the
@@ -29,7 +30,7 @@ use crate::shape::{RATE_MAX, Shape};
 const RATE_MIN: f64 = 1.0;
 /// How long a trial is unless the options say so.
 const TRIAL_DURATION: Duration = Duration::from_secs(3);
-/// How many times as long it may be for the sake of a quantile.
+/// How many times as long it may be for the sake of a quantile, or of rare errors.
 const STRETCH_MAX: f64 = 10.0;
 /// Part of a core's time, waits for one included, above which a trial that missed its goals is
 /// the generator's.
@@ -308,10 +309,10 @@ pub fn search(
     let late_after = goals.iter().filter_map(Goal::latency).map(|most| most / 10).min();
     let mut options = options.clone();
     options.late_after = late_after.unwrap_or(options.late_after).min(options.late_after);
-    let requests_min = goals.iter().map(Goal::requests_min).fold(0.0, f64::max);
+    let mut requests_min = goals.iter().map(Goal::requests_min).fold(0.0, f64::max);
     let longest_s = STRETCH_MAX * options.duration.unwrap_or(TRIAL_DURATION).as_secs_f64();
-    let rate_min = (requests_min / longest_s.max(f64::MIN_POSITIVE)).clamp(RATE_MIN, RATE_MAX);
-    let mut bisection = Bisection::new(search.start, rate_min, search.precision);
+    let rate_for = |count: f64| (count / longest_s.max(f64::EPSILON)).clamp(RATE_MIN, RATE_MAX);
+    let mut bisection = Bisection::new(search.start, rate_for(requests_min), search.precision);
     let (mut trials, mut error) = (Vec::new(), None);
     while let Some(rate) = bisection.next() {
         if trials.len() >= search.trials_max as usize || is_stopped(&options) {
@@ -335,6 +336,11 @@ pub fn search(
         }
         options.prefill = false;
         let trial = Trial::judge(rate, &goals, report);
+        if trial.verdict == Verdict::Missed {
+            let needs = goals.iter().map(|goal| goal.requests_min_after(&trial.report));
+            requests_min = needs.fold(requests_min, f64::max);
+            bisection.rate_min = rate_for(requests_min);
+        }
         bisection.judge(trial.verdict);
         progress(&trial);
         trials.push(trial);
@@ -349,7 +355,7 @@ pub fn search(
         version: env!("CARGO_PKG_VERSION").into(),
         goals: goals.iter().map(ToString::to_string).collect(),
         rate: bisection.met,
-        rate_min,
+        rate_min: bisection.rate_min,
         bounded_by: bisection.bounded_by(),
         error,
         trials,

@@ -88,6 +88,21 @@ fn no_quantile_is_judged_by_a_trial_that_has_too_few_requests_for_it() {
 }
 
 #[test]
+fn a_server_that_refuses_a_share_at_any_rate_does_not_pass_by_a_trial_of_few_requests() {
+    for goal in ["errors=0", "errors=0.5%"] {
+        let requests = AtomicUsize::new(0);
+        let server = Server::new(move |_| match requests.fetch_add(1, Ordering::Relaxed) % 40 {
+            39 => Act::Say(b"-OOM no more\r\n".to_vec()),
+            _ => Act::Say(b"$-1\r\n".to_vec()),
+        });
+        let goals = vec![goal.parse().expect("a goal")];
+        let wanted = SearchOptions { goals, trials_max: 30, ..goals_from(2000.0) };
+        let outcome = search(&short(&server), &wanted, &mut |_| {}).expect("an outcome");
+        assert_eq!(outcome.rate, None, "{}", outcome.render());
+    }
+}
+
+#[test]
 fn the_search_ends_with_its_trials() {
     let (server, trials) = server(&[true; 50]);
     let outcome = search(&short(&server), &goals(4), &mut |_| {}).expect("an outcome");
