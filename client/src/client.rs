@@ -54,7 +54,7 @@ const MAP_REPEATS_MAX: u32 = 4;
 const CUT_OFF: &str = "CLUSTERDOWN";
 /// Shortest silence after which reads are tried elsewhere, however short the deadline is.
 const SILENCE_MIN: Duration = Duration::from_millis(500);
-/// How long reads keep away from a replica that has failed. Maps go on naming it.
+/// How long reads keep away from a replica that has failed. Maps name it for seconds more.
 const AVOIDANCE: Duration = Duration::from_secs(10);
 /// As good as for ever. `Duration::MAX` would be beyond all instants.
 const WAIT_MAX: Duration = Duration::from_secs(u32::MAX as u64);

@@ -152,8 +152,12 @@ fn happening(
 fn probe(options: &Options) -> Result<Option<ClusterMap>, Error> {
     if options.mode == Mode::RespCluster {
         let (mut turn, deadline) = (options.addresses.len() - 1, Instant::now() + PROBE_MAX);
-        let map =
-            fetch_map(&options.addresses, &mut turn, &options.access, options.read_from, deadline);
+        // Coracle tells neighbouring shards of one leader apart only to who asks for replicas.
+        let read_from = match options.read_from {
+            ReadFrom::Leader if options.track_shards => ReadFrom::Replica,
+            read_from => read_from,
+        };
+        let map = fetch_map(&options.addresses, &mut turn, &options.access, read_from, deadline);
         let map = map.map_err(|error| match error {
             client::Error::Connect { address, source } => Error::Connect { address, source },
             other => Error::Protocol(format!("no cluster map: {other}")),

@@ -1,11 +1,11 @@
 //! What each shard of a cluster did: requests, latencies, and the windows in which it served
 //! nobody.
 //!
-//! A shard is a run of slots with one leader in the map that the run started with; later moves do
-//! not change the division. A shard was *unavailable* from the time a request for it was due that
-//! nobody served, to its next success, if that took at least [`UNAVAILABLE_NS_MIN`] and no request
-//! for it succeeded in between. So a window needs somebody who waited: a shard that nobody asked
-//! for is not down. Nobody asks behind the load, so a window that no success ends ends with it.
+//! A shard is a run of slots with the same holders in the map that the run started with, whatever
+//! moves later. A shard was *unavailable* from the time a request for it was due that nobody
+//! served, to its next success, if that took at least [`UNAVAILABLE_NS_MIN`] and no request for it
+//! succeeded in between. So a window needs somebody who waited: a shard that nobody asked for is
+//! not down. Nobody asks behind the load, so a window that no success ends ends with it.
 //! Nor does a thread that stands still see anything: a gap that is mostly its own pause is none.
 //!
 //! Each thread keeps its own gaps between successes; a shard was unavailable where the gaps of all
@@ -42,17 +42,26 @@ pub(crate) struct Division {
 }
 
 impl Division {
-    /// The division of a map: a new shard begins wherever the leader changes.
+    /// The division of a map: a new shard begins wherever the holders change. Leaders alone would
+    /// not do: a shard that is lost is listed under a replica that may lead its neighbour.
     pub fn of(map: &ClusterMap) -> Division {
-        Division::by(|slot| map.leader(slot).map(usize::from))
+        Division::by(|slot| match (map.holders(slot), map.holders(slot + 1)) {
+            // Coracle lists the first slot of each leader without its replicas (ADR 5).
+            ([alone], next @ [leader, ..])
+                if alone == leader && map.leader(slot.wrapping_sub(1)) != Some(*leader) =>
+            {
+                next
+            }
+            (holders, _) => holders,
+        })
     }
 
-    fn by(leader: impl Fn(u16) -> Option<usize>) -> Division {
+    fn by<Holders: PartialEq + Copy>(holders: impl Fn(u16) -> Holders) -> Division {
         let mut ranges: Vec<(u16, u16)> = Vec::new();
         let mut shard_of_slot = Vec::new();
         let mut before = None;
         for slot in 0..proto::slot::SLOTS {
-            let now = leader(slot);
+            let now = holders(slot);
             let continues = before == Some(now) || ranges.len() >= SHARDS_MAX;
             match ranges.last_mut() {
                 Some(last) if continues => last.1 = slot,

@@ -101,6 +101,7 @@ fn the_window_in_which_a_shard_served_nobody_is_in_the_report() {
     let in_rows: u64 = lost.done.iter().map(|done| u64::from(*done)).sum();
     assert_eq!((in_rows, lost.done.len()), (lost.latency.count, report.seconds.len()));
     assert!(report.render().contains("slots 8192-16383"));
+    assert!(report.warnings.iter().any(|text| text.contains("attempts to connect failed")));
     let page = loadgen::page(&[loadgen::Named { name: "run", report: &report }]);
     assert!(page.contains("8192–16383") && page.matches("<svg").count() == 4);
 }
@@ -172,7 +173,45 @@ fn requests_for_a_shard_that_stays_down_time_out() {
     assert!(errors.not_done - errors.unsent > errors.unsent, "{errors:?}");
 }
 
-/// Maps go on naming a replica that is dead.
+/// As Coracle lists a shard that has lost two replicas between two shards that have not.
+#[test]
+fn a_lost_shard_is_told_from_its_neighbours_under_the_same_leader() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let port = listener.local_addr().expect("an address").port();
+    let range = move |first: u16, last: u16, holders: u8| {
+        let names = (1..=holders).map(|host| format!("*2\r\n$9\r\n127.0.0.{host}\r\n:{port}\r\n"));
+        format!("*{}\r\n:{first}\r\n:{last}\r\n{}", 2 + holders, names.collect::<String>())
+    };
+    let wants_replicas = AtomicBool::new(false);
+    let script = move |arguments: &[Vec<u8>]| {
+        let reply = match &arguments[0][..] {
+            b"READONLY" => {
+                wants_replicas.store(true, Ordering::Relaxed);
+                "+OK\r\n".to_owned()
+            }
+            b"CLUSTER" if wants_replicas.swap(false, Ordering::Relaxed) => {
+                let ranges = [(0, 0, 1), (1, 4_095, 2), (4_096, 8_191, 1), (8_192, 16_383, 2)];
+                format!("*4\r\n{}", ranges.map(|(from, to, count)| range(from, to, count)).concat())
+            }
+            b"CLUSTER" => format!("*1\r\n{}", range(0, 16_383, 1)),
+            _ if proto::slot::slot_of(&arguments[1]) / 4_096 == 1 => "-CLUSTERDOWN\r\n".to_owned(),
+            _ => "$-1\r\n".to_owned(),
+        };
+        Act::Say(reply.into_bytes())
+    };
+    let server = Server::on(listener, Arc::new(script));
+    let report = measure(Options {
+        read_share: 1.0,
+        requests: None,
+        duration: Some(Duration::from_secs(1)),
+        track_shards: true,
+        ..options(&server, Mode::RespCluster)
+    });
+    let shards: Vec<_> = report.shards.iter().map(|it| (it.slots, it.latency.count > 0)).collect();
+    assert_eq!(shards, [((0, 4_095), true), ((4_096, 8_191), false), ((8_192, 16_383), true)]);
+}
+
+/// Maps may go on naming a replica that is dead.
 #[test]
 fn reads_go_to_the_replicas_that_live() {
     let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));

@@ -123,6 +123,13 @@ impl Report {
                 self.idle_servers.join(", ")
             ));
         }
+        if counts.connects_failed > 0 {
+            warnings.push(format!(
+                "{} attempts to connect failed: a server was out of reach, and the load was not \
+                 spread as asked; a connection that is missing from a closed loop has no errors",
+                counts.connects_failed
+            ));
+        }
         if counts.foreign_values > 0 {
             warnings.push(format!(
                 "{} values had a length that this run does not write: other data is loaded; \

@@ -329,6 +329,9 @@ impl Cluster {
                 if is(arguments, "CLUSTER") {
                     return Act::Say(slots(&addresses, map_border.unwrap_or(now)));
                 }
+                if is(arguments, "READONLY") {
+                    return Act::Say(b"+OK\r\n".to_vec());
+                }
                 let slot = u64::from(proto::slot::slot_of(&arguments[1]));
                 let owner = usize::from(slot >= now);
                 if owner == index {
