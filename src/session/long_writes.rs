@@ -212,13 +212,10 @@ impl LongWrite {
 
     /// Whether another attempt may end better than this one, which failed with `status`.
     fn may_start_over(&self, status: Status, now: Nanos, deadline: Nanos) -> bool {
+        // `NoLeader` is not among them: the engine has waited for one as long as that makes sense.
         let may_pass = matches!(
             status,
-            Status::Incomplete
-                | Status::Superseded
-                | Status::NoLeader
-                | Status::NotLeader
-                | Status::Overloaded
+            Status::Incomplete | Status::Superseded | Status::NotLeader | Status::Overloaded
         );
         // Without a stage little was sent, so that can be tried for as long as there is time.
         let has_tries = self.stage == Version(0) || self.restarts < RESTARTS_MAX;

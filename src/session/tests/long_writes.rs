@@ -149,7 +149,7 @@ fn an_attempt_that_lost_parts_is_made_again_and_the_client_sees_nothing_of_it() 
     for status in [
         Status::Incomplete,
         Status::Superseded,
-        Status::NoLeader,
+        Status::NotLeader,
         Status::Overloaded,
         Status::DeadlinePassed,
         Status::LinkLost,
@@ -181,6 +181,15 @@ fn a_shard_without_room_for_a_stage_is_asked_until_the_deadline() {
     let lasted = rig.now.monotonic.0 - began;
     assert!((5_000_000_000..5_100_000_000).contains(&lasted), "{lasted}");
     assert_eq!(rig.command("PING"), "+PONG\r\n");
+}
+
+#[test]
+fn a_lost_shard_is_asked_once() {
+    let mut rig = rig();
+    rig.engine.part_outcomes = [Some(Status::NoLeader)].into();
+    let reply = rig.request(&[b"SET", b"k", &pattern(2_000_000, 4)]);
+    assert!(reply.starts_with("-CLUSTERDOWN"), "{reply}");
+    assert_eq!(rig.session.outstanding(), 0);
 }
 
 #[test]
