@@ -21,6 +21,7 @@ mod held;
 mod held_keys;
 mod homes;
 mod journal;
+mod leaders;
 mod lease;
 mod outbox;
 mod poison;
@@ -636,65 +637,6 @@ impl Core {
         }
     }
 
-    /// Hears from a leader, or from a sibling, who leads a shard.
-    fn take_leader(
-        &mut self,
-        from: Address,
-        shard: ShardId,
-        view: LeaderView,
-        outputs: &mut Outputs,
-    ) {
-        if from.node != self.own.node {
-            // A node with a replica learns of a new formation from that.
-            let has_replica = || self.config.placement.rank(shard, self.own.node).is_some();
-            if self.router.is_formed_anew(shard, view, self.clock) && !has_replica() {
-                self.forget_leaders(shard, outputs);
-            }
-        } else if view == LeaderView::default() && self.router.has(shard) {
-            self.router.forget_leaders(shard);
-            self.publish(shard, outputs);
-        }
-        self.observe(shard, view, outputs);
-    }
-
-    /// The terms of a shard begin anew. The core that tells its siblings of it lets them forget.
-    fn forget_leaders(&mut self, shard: ShardId, outputs: &mut Outputs) {
-        self.router.forget_leaders(shard);
-        self.publish(shard, outputs);
-        if self.config.placement.core(shard, self.config.cores) == self.own.core {
-            self.tell(shard, LeaderView::default(), false);
-        }
-    }
-
-    /// Learns from others who leads a shard.
-    fn observe(&mut self, shard: ShardId, view: LeaderView, outputs: &mut Outputs) {
-        if self.router.observe(shard, view) {
-            self.publish(shard, outputs);
-            self.pass_on(shard);
-        }
-    }
-
-    /// Where a node has no replica of a shard, the core that would have it is the one that its
-    /// leader tells of its office, and tells the others whatever is news to it.
-    fn pass_on(&mut self, shard: ShardId) {
-        let placement = &self.config.placement;
-        let is_elsewhere = placement.rank(shard, self.own.node).is_none();
-        if is_elsewhere && placement.core(shard, self.config.cores) == self.own.core {
-            let view = self.router.view(shard);
-            self.outbox.for_each_sibling(|frame| frame.leaders(std::iter::once((shard, view))));
-        }
-    }
-
-    fn publish(&mut self, shard: ShardId, outputs: &mut Outputs) {
-        let view = self.router.view(shard);
-        let known = &mut self.leaders[usize::from(shard.0)];
-        if *known != view {
-            *known = view;
-            self.admission.stir();
-            outputs.events.push(Event::LeaderChanged(shard, view));
-        }
-    }
-
     fn link_up(&mut self, to: Address, cores: u16) {
         self.outbox.link_up(to, cores);
         self.draining.retain(|&node| node != to.node);
@@ -907,7 +849,14 @@ impl Core {
         // What others said may be newer or older; this replica's own view is told all the same,
         // since the cores without a replica hear of most changes from here only.
         // With a term that comes to nothing they would take the leader for a former one.
-        let is_untold = view != home.told && !has_unheard_term;
+        let is_there = |&node: &NodeId| {
+            node != self.own.node && self.outbox.reaches(self.outbox.home(shard, node))
+        };
+        let view = match has_unheard_term {
+            true => LeaderView { leader: home.told.leader.filter(is_there), ..home.told },
+            false => view,
+        };
+        let is_untold = view != home.told;
         if is_untold {
             let former = std::mem::replace(&mut home.told, view);
             self.tell(shard, view, leads);
@@ -922,69 +871,6 @@ impl Core {
         }
         if goes_on {
             self.mark_dirty(shard);
-        }
-    }
-
-    /// Tells the other cores of this node, and a new leader all nodes without a replica.
-    fn tell(&mut self, shard: ShardId, view: LeaderView, leads: bool) {
-        self.outbox.for_each_sibling(|frame| frame.leaders(std::iter::once((shard, view))));
-        if leads {
-            self.announce(shard, view);
-        }
-    }
-
-    /// Tells a core that can be reached again what the next [announcement](Self::announce) would
-    /// tell it. Its requests would wait for that, for up to a second.
-    fn announce_to_linked(&mut self, to: Address) {
-        for &shard in self.inhabited.iter() {
-            let Some(Home { member: Member::Replica(replica), .. }) =
-                &self.homes[usize::from(shard.0)]
-            else {
-                continue;
-            };
-            let is_told = match self.config.placement.rank(shard, to.node) {
-                Some(_) => replica.misses(to.node),
-                None => self.outbox.home(shard, to.node) == to,
-            };
-            if replica.leads()
-                && is_told
-                && let Some(frame) = self.outbox.frame(to, Lane::Turn)
-            {
-                frame.leaders(std::iter::once((shard, self.router.view(shard))));
-            }
-        }
-    }
-
-    /// Tells one core of each node without a replica, which tells its siblings: if every core told
-    /// every other, a node would send as many frames as the square of its cores. In case that core
-    /// has fallen silent, the others are told as well, one after the other. Where a member
-    /// has, all cores of its node are told: they hear of the shard from that replica alone.
-    fn announce(&mut self, shard: ShardId, view: LeaderView) {
-        let Some(Some(Home { member: Member::Replica(replica), .. })) =
-            self.homes.get(usize::from(shard.0))
-        else {
-            return;
-        };
-        for node in self.config.placement.nodes() {
-            if replica.misses(*node) {
-                let home = self.outbox.home(shard, *node);
-                let cores = (0..self.outbox.cores_of(*node)).map(CoreIndex);
-                for to in cores.map(|core| Address { core, ..home }) {
-                    if let Some(frame) = self.outbox.frame(to, Lane::Turn) {
-                        frame.leaders(std::iter::once((shard, view)));
-                    }
-                }
-            } else if self.config.placement.rank(shard, *node).is_none() {
-                let home = self.outbox.home(shard, *node);
-                let round = self.ticks / ANNOUNCE_TICKS;
-                let core = CoreIndex((round % u32::from(self.outbox.cores_of(*node))) as u16);
-                let next = Some(Address { core, ..home }).filter(|next| *next != home);
-                for to in std::iter::once(home).chain(next) {
-                    if let Some(frame) = self.outbox.frame(to, Lane::Turn) {
-                        frame.leaders(std::iter::once((shard, view)));
-                    }
-                }
-            }
         }
     }
 }

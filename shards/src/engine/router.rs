@@ -390,7 +390,7 @@ impl Router {
         batch < self.routes[usize::from(shard.0)].first_batch_of_terms
     }
 
-    /// What this core's own replica sees replaces whatever was heard: it is closest to the truth.
+    /// What this node's own replica sees replaces whatever was heard: it is closest to the truth.
     pub fn observe_own(&mut self, shard: ShardId, view: LeaderView) -> bool {
         let route = &mut self.routes[usize::from(shard.0)];
         if view.term < route.view.term || route.view == view || route.is_denied(view) {

@@ -181,6 +181,26 @@ fn the_siblings_of_a_core_whose_disk_fails_as_it_is_to_take_over_stay_with_the_l
     assert_eq!(believed(&stage, 2), [Some(NodeId(1)); 2]);
 }
 
+#[test]
+fn no_core_beside_a_replica_goes_on_naming_a_leader_that_is_gone_without_a_successor() {
+    for is_disk_stalled in [false, true] {
+        let options = Options { cores: vec![2; 3], durability: Durability::Fsync, ..quiet() };
+        let mut stage = Stage::settled(options).expect("settled");
+        stage.pass(SECOND).expect("no violation");
+        if is_disk_stalled {
+            // It stands for a term that its disk never has.
+            let until = stage.world.now + 60 * SECOND;
+            stage.world.seat_mut(at(2)).expect("it runs").disk_stalled_until = until;
+            stage.transfer(1, 2);
+            stage.pass(3 * SECOND).expect("no violation");
+            assert_eq!(believed(&stage, 2), [Some(NodeId(1)); 2]);
+        }
+        [1, 3].iter().for_each(|&node| stage.world.crash(NodeId(node), Loss::Memory));
+        stage.pass(3 * SECOND).expect("no violation");
+        assert_eq!(believed(&stage, 2), [None, None], "{is_disk_stalled}");
+    }
+}
+
 /// Asks the second core of a node, which has no replica, for a read that a replica may answer.
 fn ask_beside_replica(stage: &mut Stage, node: u16, from: ReadFrom) {
     let mut batch = RequestBatch::default();
