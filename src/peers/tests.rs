@@ -13,7 +13,7 @@ use socket2::{SockFilter, SockRef};
 
 use super::lives::Unwelcome;
 use super::writer::{WAITING_BYTES_MAX, Writer, Written};
-use super::{BULK_DEADLINE, Need, PeerConfig, Peers, SILENCE_DEADLINE, Sent};
+use super::{BULK_DEADLINE, Look, Need, PeerConfig, Peers, SILENCE_DEADLINE, Sent};
 use crate::net::readiness::ReadySet;
 use crate::net::runtime::{on_an_executor, yield_now};
 use crate::net::stream::{Stream, socket_pair};
@@ -125,6 +125,28 @@ fn only_connections_of_the_link_that_is_up_are_listened_to() {
         peers.set_up(THERE, second.clone(), 100);
         assert!(!peers.hear(THERE, &first) && !peers.hear(THERE, &bulk));
         assert!(peers.hear(THERE, &second) && !is_closed(&mut second_far));
+    });
+}
+
+#[test]
+fn a_quiet_node_is_asked_before_it_is_missed_and_its_cores_take_turns() {
+    on_an_executor(|| async {
+        let set = ReadySet::attended();
+        let mut peers = peers();
+        let sibling = Address { core: CoreIndex(1), ..THERE };
+        assert_eq!(peers.look_at(THERE.node), Look { is_there: false, to_ask: None });
+        let [(first, _first_far), (second, _second_far)] = [pair(&set), pair(&set)];
+        peers.set_up(THERE, first.clone(), 100);
+        peers.set_up(sibling, second, 100);
+        let heard = Look { is_there: true, to_ask: None };
+        assert_eq!(peers.look_at(THERE.node), heard);
+        let asking = |is_there, to| Look { is_there, to_ask: Some(to) };
+        assert_eq!(peers.look_at(THERE.node), asking(true, sibling));
+        assert_eq!(peers.look_at(THERE.node), asking(false, THERE));
+        assert_eq!(peers.look_at(THERE.node), asking(false, sibling));
+        peers.hear(THERE, &first);
+        assert_eq!(peers.look_at(THERE.node), heard);
+        assert_eq!(peers.look_at(THERE.node), asking(true, sibling));
     });
 }
 

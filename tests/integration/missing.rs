@@ -8,7 +8,7 @@ use serde_json::Value as Json;
 
 use crate::cluster::{Cluster, Shape};
 use crate::http;
-use crate::wire::Value;
+use crate::wire::{Resp, Value, connect};
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
@@ -114,10 +114,38 @@ fn a_connection_goes_on_with_the_other_shards_while_one_is_lost() {
     });
     let reply = cluster.resp(3, 7401).call(&[b"GET", b"b"]).expect("a reply");
     assert!(reply.error().starts_with("CLUSTERDOWN"), "{reply:?}");
+    let connection = &mut connections[0].0;
+    cluster.wait("a key is stored behind the lost shards", DEADLINE, || {
+        connection.call(&[b"SET", b"a", b"1"]).expect("a reply").is_ok()
+    });
+    let mut scan_behind = |shard: u64| connection.command(&format!("SCAN {}", (shard + 1) << 40));
+    assert!(scan_behind(5).error().starts_with("CLUSTERDOWN"));
+    assert_eq!(scan_behind(6).array()[1].array()[0].text(), "a");
     cluster.thaw(2);
     for (connection, _) in &mut connections {
         cluster.wait("the shard serves again", DEADLINE, || {
             connection.call(&[b"GET", b"b"]).expect("a reply") == Value::Nil
         });
+    }
+}
+
+/// Sent to the leader that stands still, the write would end with an unknown fate.
+#[test]
+fn the_first_request_for_a_shard_that_has_long_been_lost_is_refused() {
+    let mut cluster = Cluster::start(Shape { nodes: 5, ..Shape::default() });
+    // The shards of `b` and `0` are on nodes 2, 3 and 4.
+    cluster.wait_until_leading(2, 1);
+    cluster.wait_until_leading(2, 6);
+    let stream = connect(cluster.socket(1, 7400), 3 * DEADLINE).expect("a connection");
+    let (mut waiter, mut writer) = (Resp::over(stream), cluster.resp(1, 7400));
+    assert!(writer.command("SET 0 before").is_ok());
+    waiter.send(&Resp::encode(&[b"BLPOP", b"b", b"0"])).expect("a request");
+    cluster.wait("a client waits", DEADLINE, || {
+        writer.command("INFO clients").text().contains("blocked_clients:1\r")
+    });
+    cluster.freeze(2);
+    cluster.kill(4);
+    for reply in [waiter.receive().expect("a reply"), writer.command("SET 0 behind")] {
+        assert!(reply.error().starts_with("CLUSTERDOWN"), "{reply:?}");
     }
 }
