@@ -400,7 +400,11 @@ fn missing(view: &ShardsView) -> String {
     let unreachable = replicas.filter(|replica| replica.health == HealthView::Unreachable);
     let nodes: BTreeSet<u16> =
         unreachable.map(|replica| replica.node).chain(view.unanswered.iter().copied()).collect();
-    nodes.iter().map(|node| format!("Node {node} does not answer.\n")).collect()
+    let line = |node| match view.unanswered.contains(node) {
+        true => format!("Node {node} does not answer.\n"),
+        false => format!("Node {node} runs, but leaders do not hear from its replicas.\n"),
+    };
+    nodes.iter().map(line).collect()
 }
 
 #[cfg(test)]
@@ -479,7 +483,9 @@ mod tests {
         view.shards[0].replicas[1].health = HealthView::Unreachable;
         let text = render(&view);
         assert!(text.contains(" 2 (0, unreachable)  3 "), "{text}");
-        assert!(text.ends_with("\nNode 2 does not answer.\nNode 3 does not answer.\n"), "{text}");
+        let lines = "\nNode 2 runs, but leaders do not hear from its replicas.\n\
+                     Node 3 does not answer.\n";
+        assert!(text.ends_with(lines), "{text}");
     }
 
     #[test]

@@ -47,13 +47,12 @@ impl Watch {
             None => {}
             Some(News::Lasts) => {
                 let (silent, empty) = missing(&shards, &cluster::all_replicas(collector).await);
+                let way_out = way_out(&silent, &empty);
                 tracing::warn!(
                     shards = shards.len(),
                     silent_nodes = silent,
                     empty_nodes = empty,
-                    "shards have no leader and serve nobody: start the nodes that are down; if \
-                     what a majority held is lost for good, `coracle shards recover SHARD --from \
-                     NODE` lets a shard go on from one replica"
+                    "shards have no leader and serve nobody: {way_out}"
                 );
             }
             Some(News::Over(lasted)) => {
@@ -91,6 +90,17 @@ fn missing(shards: &BTreeSet<u16>, view: &ReplicasView) -> (String, String) {
     (listed(view.unanswered.iter().copied()), listed(empty.map(|replica| replica.node)))
 }
 
+/// A recovery can lose writes, and is not named where no replica is missing.
+fn way_out(silent_nodes: &str, empty_nodes: &str) -> &'static str {
+    match silent_nodes.is_empty() && empty_nodes.is_empty() {
+        true => "all nodes answer and have their replicas; look at their logs, disks and links",
+        false => {
+            "start the nodes that are down; if what a majority held is lost for good, `coracle \
+             shards recover SHARD --from NODE` lets a shard go on from one replica"
+        }
+    }
+}
+
 fn listed(nodes: impl Iterator<Item = u16>) -> String {
     let nodes: BTreeSet<u16> = nodes.collect();
     nodes.iter().map(u16::to_string).collect::<Vec<_>>().join(", ")
@@ -99,6 +109,12 @@ fn listed(nodes: impl Iterator<Item = u16>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_recovery_is_advised_where_all_replicas_are_there() {
+        let advice = [("", ""), ("2", ""), ("", "3")].map(|(silent, empty)| way_out(silent, empty));
+        assert_eq!(advice.map(|text| text.contains("shards recover")), [false, true, true]);
+    }
 
     #[test]
     fn shards_without_a_leader_are_told_after_a_while_then_once_a_minute_and_at_the_end() {

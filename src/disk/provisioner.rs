@@ -4,8 +4,8 @@
 //! when it is ready to be written, open. One request waits at a time. Releases need no room in
 //! the queue: each names the first segment that is kept, and the thread looks at the latest.
 //!
-//! A disk without room is no failure: nothing of the log was written yet. The thread says so once
-//! in the log and in a gauge, and tries again every [`RETRY_INTERVAL`] and after each release.
+//! A disk without room is no failure: nothing of the log was written yet. The thread says so in
+//! the log and in a gauge, and tries again every [`RETRY_INTERVAL`] and after each release.
 //! The same holds where descriptors have run out, which anybody with many connections can cause.
 
 use std::collections::VecDeque;
@@ -13,7 +13,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use shards::ids::CoreIndex;
 
@@ -22,6 +22,9 @@ use super::segments::{Blocks, SegmentFiles, is_full};
 
 /// How often a segment is tried for which there was no room.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// From one error about room to the next, at least. A disk that stays full has room for a moment
+/// whenever a segment is released.
+const COMPLAINT_INTERVAL: Duration = Duration::from_secs(60);
 /// Requests that may wait for the thread.
 const REQUESTS_MAX: usize = 8;
 
@@ -79,8 +82,8 @@ impl Provisioner {
     fn with_work(core: CoreIndex, files: SegmentFiles) -> (Self, Work) {
         let (requests, incoming) = flume::bounded(REQUESTS_MAX);
         let (outgoing, provided) = flume::bounded(REQUESTS_MAX);
-        let (wanted, counts, first_kept) = Default::default();
-        let work = Work { core, files, wanted, incoming, outgoing, counts, first_kept };
+        let (wanted, counts, first_kept, complaint) = Default::default();
+        let work = Work { core, files, wanted, incoming, outgoing, counts, first_kept, complaint };
         work.publish();
         let (counts, first_kept) = (work.counts.clone(), work.first_kept.clone());
         (Provisioner { requests: Some(requests), provided, counts, first_kept, thread: None }, work)
@@ -137,6 +140,29 @@ fn is_shortage(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM))
 }
 
+/// What the log was told about room.
+#[derive(Default)]
+struct Complaint {
+    made: Option<Instant>,
+    stands: bool,
+}
+
+impl Complaint {
+    /// There is no room. Says whether that is to be told now.
+    fn make(&mut self, now: Instant) -> bool {
+        let is_due = !self.stands && self.made.is_none_or(|made| now - made >= COMPLAINT_INTERVAL);
+        if is_due {
+            *self = Complaint { made: Some(now), stands: true };
+        }
+        is_due
+    }
+
+    /// There is room. Says whether that is to be told.
+    fn withdraw(&mut self) -> bool {
+        std::mem::take(&mut self.stands)
+    }
+}
+
 struct Work {
     core: CoreIndex,
     files: SegmentFiles,
@@ -146,6 +172,7 @@ struct Work {
     outgoing: flume::Sender<Provided>,
     counts: Arc<FileCounts>,
     first_kept: Arc<AtomicU64>,
+    complaint: Complaint,
 }
 
 impl Work {
@@ -179,10 +206,12 @@ impl Work {
                 Err(error) => {
                     tracing::error!(core = %self.core, number, %error, "no log segment");
                 }
-                Ok(_) if self.counts.is_full.swap(false, Ordering::Relaxed) => {
-                    tracing::info!(core = %self.core, number, "there is room for the log again");
+                Ok(_) => {
+                    self.counts.is_full.store(false, Ordering::Relaxed);
+                    if self.complaint.withdraw() {
+                        tracing::info!(core = %self.core, number, "there is room for the log again");
+                    }
                 }
-                Ok(_) => {}
             }
             self.wanted.pop_front();
             // The core has gone, or has as many answers waiting as it may ask for.
@@ -190,8 +219,9 @@ impl Work {
         }
     }
 
-    fn note_full(&self, number: u64, error: &io::Error) {
-        if !self.counts.is_full.swap(true, Ordering::Relaxed) {
+    fn note_full(&mut self, number: u64, error: &io::Error) {
+        self.counts.is_full.store(true, Ordering::Relaxed);
+        if self.complaint.make(Instant::now()) {
             let lacking = if is_full(error) { "on the disk" } else { "in the kernel" };
             tracing::error!(
                 core = %self.core,
@@ -225,6 +255,20 @@ impl Work {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_disk_that_has_room_now_and_then_is_told_once_a_minute_and_never_left_as_well() {
+        let (start, mut complaint, mut told) = (Instant::now(), Complaint::default(), Vec::new());
+        for second in 0..300 {
+            let has_room = second < 100 && second % 2 == 1;
+            let is_told = match has_room {
+                true => complaint.withdraw(),
+                false => complaint.make(start + Duration::from_secs(second)),
+            };
+            told.extend(is_told.then_some((second, has_room)));
+        }
+        assert_eq!(told, [(0, false), (1, true), (60, false), (61, true), (120, false)]);
+    }
 
     #[test]
     fn no_release_is_lost_however_many_come_while_the_thread_is_busy() {
