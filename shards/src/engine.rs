@@ -64,11 +64,11 @@ use self::transfers::Transfers;
 use self::warming::Warming;
 use self::work::Work;
 use crate::contract::{
-    AdminCommand, CareCounts, CoreConfig, DiskError, Event, Input, Lane, LeaderView, Now, Outputs,
+    AdminCommand, CareCounts, CoreConfig, DiskError, Input, Lane, LeaderView, Now, Outputs,
     ReadCounts,
 };
 use crate::entry::EntryBuilder;
-use crate::ids::{Address, CoreIndex, Millis, Nanos, NodeId, ShardId};
+use crate::ids::{Address, Millis, Nanos, NodeId, ShardId};
 use crate::random::SplitMix;
 use crate::reply::{Reply, Status, Token};
 use crate::reply_item::ReplyItem;
@@ -632,7 +632,8 @@ impl Core {
             }
         }
         // Whoever uses these answers knows their term then, which `store_for_images` relies on.
-        if tells_leader && outputs.replies.headers.len() > replies_before {
+        let has_answered = outputs.replies.headers.len() > replies_before;
+        if tells_leader && (has_answered || self.is_lost_leader(from, header.shard, header.view)) {
             self.observe(header.shard, header.view, outputs);
         }
     }

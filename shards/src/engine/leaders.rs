@@ -32,11 +32,31 @@ impl Core {
         } else if view == LeaderView::default() {
             self.router.forget_leaders(shard);
             self.publish(shard, outputs);
-        } else if view.leader.is_none() && has_replica() && self.router.observe_own(shard, view) {
-            // Without a majority no later term comes to say that the leader is gone.
-            self.publish(shard, outputs);
+        } else if view.leader.is_none() && has_replica() {
+            self.lose_leader(shard, view, outputs);
         }
         self.observe(shard, view, outputs);
+    }
+
+    /// This node's replica has no leader. Without a majority no later term comes to say so. But the
+    /// fault may be that replica's alone, so the leader is asked, and says in its receipt that it
+    /// still is one.
+    fn lose_leader(&mut self, shard: ShardId, view: LeaderView, outputs: &mut Outputs) {
+        let former = self.router.view(shard);
+        if !self.router.observe_own(shard, view) {
+            return;
+        }
+        self.publish(shard, outputs);
+        if let Some(node) = former.leader.filter(|&node| node != self.own.node) {
+            self.router.probe(shard, self.outbox.home(shard, node));
+        }
+    }
+
+    /// Whether `from` says of itself that it leads a shard whose leader this core has lost.
+    pub(super) fn is_lost_leader(&self, from: Address, shard: ShardId, view: LeaderView) -> bool {
+        self.router.view(shard).leader.is_none()
+            && view.leader == Some(from.node)
+            && self.outbox.home(shard, from.node) == from
     }
 
     /// The terms of a shard begin anew. The core that tells its siblings of it lets them forget.

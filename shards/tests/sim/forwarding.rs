@@ -2,7 +2,8 @@
 
 use history::register::Input;
 use shards::command::{Command, Operation};
-use shards::contract::{AdminCommand, Durability};
+use shards::contract::{AdminCommand, Durability, LeaderView};
+use shards::engine::frames::FrameBuilder;
 use shards::ids::{Address, CoreIndex, Index, NodeId};
 use shards::reply::{Class, Status, Token};
 use shards::request::{ReadFrom, RequestBatch};
@@ -199,6 +200,19 @@ fn no_core_beside_a_replica_goes_on_naming_a_leader_that_is_gone_without_a_succe
         stage.pass(3 * SECOND).expect("no violation");
         assert_eq!(believed(&stage, 2), [None, None], "{is_disk_stalled}");
     }
+}
+
+#[test]
+fn a_core_keeps_a_leader_that_only_the_replica_beside_it_has_lost() {
+    let mut stage = Stage::settled(Options { cores: vec![2; 3], ..quiet() }).expect("settled");
+    stage.pass(SECOND).expect("no violation");
+    let view = stage.world.seat(at(2)).expect("it runs").core.leaders()[usize::from(SHARD.0)];
+    let mut frame = FrameBuilder::default();
+    frame.leaders(std::iter::once((SHARD, LeaderView { leader: None, ..view })));
+    let word = Mail::Frame(at(2), frame.take(Vec::new()).0);
+    stage.world.mail(Address { core: CoreIndex(1), ..at(2) }, None, word);
+    stage.pass(20 * MILLI).expect("no violation");
+    assert_eq!(believed(&stage, 2), [Some(NodeId(1)); 2]);
 }
 
 /// Asks the second core of a node, which has no replica, for a read that a replica may answer.
