@@ -253,6 +253,9 @@ fn falls_silent_at(number: u64) -> Server {
         if servers::is(arguments, "CLUSTER") {
             return Act::Say(map.clone().into_bytes());
         }
+        if servers::is(arguments, "READONLY") {
+            return Act::Say(b"+OK\r\n".to_vec());
+        }
         match seen.fetch_add(1, Ordering::Relaxed) + 1 < number {
             true => Act::Say(store.reply(arguments)),
             false => Act::Ignore,
