@@ -206,16 +206,18 @@ impl Work {
                 Err(error) => {
                     tracing::error!(core = %self.core, number, %error, "no log segment");
                 }
-                Ok(_) => {
-                    self.counts.is_full.store(false, Ordering::Relaxed);
-                    if self.complaint.withdraw() {
-                        tracing::info!(core = %self.core, number, "there is room for the log again");
-                    }
-                }
+                Ok(_) => self.note_room(number),
             }
             self.wanted.pop_front();
             // The core has gone, or has as many answers waiting as it may ask for.
             let _ = self.outgoing.try_send(result);
+        }
+    }
+
+    fn note_room(&mut self, number: u64) {
+        self.counts.is_full.store(false, Ordering::Relaxed);
+        if self.complaint.withdraw() {
+            tracing::info!(core = %self.core, number, "there is room for the log again");
         }
     }
 
