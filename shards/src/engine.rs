@@ -850,14 +850,12 @@ impl Core {
         // What others said may be newer or older; this replica's own view is told all the same,
         // since the cores without a replica hear of most changes from here only.
         // With a term that comes to nothing they would take the leader for a former one.
-        let is_there = |&node: &NodeId| {
-            node != self.own.node && self.outbox.reaches(self.outbox.home(shard, node))
-        };
-        let view = match has_unheard_term {
-            true => LeaderView { leader: home.told.leader.filter(is_there), ..home.told },
-            false => view,
-        };
-        let is_untold = view != home.told;
+        // They are told only that the one whom they know is out of reach.
+        let is_gone = |node| !self.outbox.reaches(self.outbox.home(shard, node));
+        let known = has_unheard_term.then(|| self.router.view(shard));
+        let lost = known.filter(|known| known.leader.is_some_and(is_gone));
+        let view = lost.map_or(view, |known| LeaderView { leader: None, ..known });
+        let is_untold = lost.is_some() || view != home.told && !has_unheard_term;
         if is_untold {
             let former = std::mem::replace(&mut home.told, view);
             self.tell(shard, view, leads);

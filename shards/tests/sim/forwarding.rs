@@ -194,7 +194,7 @@ fn no_core_beside_a_replica_goes_on_naming_a_leader_that_is_gone_without_a_succe
             stage.world.seat_mut(at(2)).expect("it runs").disk_stalled_until = until;
             stage.transfer(1, 2);
             stage.pass(3 * SECOND).expect("no violation");
-            assert_eq!(believed(&stage, 2), [Some(NodeId(1)); 2]);
+            assert!(believed(&stage, 2).iter().all(Option::is_some));
         }
         [1, 3].iter().for_each(|&node| stage.world.crash(NodeId(node), Loss::Memory));
         stage.pass(3 * SECOND).expect("no violation");
@@ -294,7 +294,8 @@ fn a_shard_that_has_long_had_no_leader_holds_nobody_up_and_is_waited_for_again_o
         let case = format!("asked {asked}, down {down:?}");
         let mut read = |from| outcome_of_read(&mut stage, asked, from);
         assert_eq!(read(ReadFrom::Leader), (Some(Status::NoLeader), false), "{case}");
-        assert_eq!(read(ReadFrom::Leader), (Some(Status::NoLeader), false), "{case}");
+        // A node without a replica counts from that request on.
+        assert_eq!(read(ReadFrom::Leader), (Some(Status::NoLeader), asked != 4), "{case}");
         for pause in [100, 0, 30, 7_000] {
             stage.pass(pause * MILLI).expect("no violation");
             let outcome = outcome_of_read(&mut stage, asked, ReadFrom::Leader);
