@@ -171,7 +171,7 @@ pub struct Cli {
     /// Search for the highest rate that meets these goals: pN=TIME, mean=TIME, max=TIME, and
     /// errors=SHARE (without it none may fail), such as p99.9=1ms,errors=0.1%. The trials start at
     /// --rate [default: 1k] and last --duration [default: 3s] each, or up to ten times as long
-    /// where a quantile needs more requests; a rate too low even for that is not tried.
+    /// where a quantile or rare errors need more requests; a rate too low for that is not tried.
     #[arg(long, value_name = "GOAL[,..]", value_delimiter = ',',
           conflicts_with_all = ["shape", "requests", "hdr", "over_time"])]
     pub slo: Vec<Goal>,

@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn a_division_begins_anew_where_the_leader_changes_and_is_bounded() {
+    fn a_division_begins_anew_where_the_holders_change_and_is_bounded() {
         assert_eq!(shards().division.ranges, [(0, 99), (100, 16_383)]);
         let each = Division::by(|slot| Some(usize::from(slot)));
         assert_eq!(each.ranges.len(), SHARDS_MAX);
