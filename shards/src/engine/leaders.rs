@@ -47,7 +47,9 @@ impl Core {
             return;
         }
         self.publish(shard, outputs);
-        if let Some(node) = former.leader.filter(|&node| node != self.own.node) {
+        // The leader of an earlier term would not be believed.
+        let leader = former.leader.filter(|_| former.term == view.term);
+        if let Some(node) = leader.filter(|&node| node != self.own.node) {
             self.router.probe(shard, self.outbox.home(shard, node));
         }
     }
