@@ -117,7 +117,7 @@ pub struct CoreConfig {
     /// Bytes of committed entries that may wait to be applied on this core, however small its
     /// stores are. Beyond them it asks its leaders to pause. Default [`ARREARS_BYTES_MIN`].
     pub arrears_bytes_min: usize,
-    /// Ticks in a row that a follower with nothing under way is not visited for. It changes what a
+    /// Ticks in a row that a replica with nothing under way is not visited for. It changes what a
     /// core costs, and nothing that it does. Default [`CALM_TICKS_MAX`].
     pub calm_ticks_max: u32,
     /// A core that keeps requests waiting for longer gives its leaderships to far quicker ones;

@@ -9,6 +9,7 @@
 mod admission;
 mod announcing;
 mod bulk_backlog;
+mod calm;
 mod care;
 mod checkpoint;
 mod checkpoint_plan;
@@ -520,12 +521,20 @@ impl Core {
         }
     }
 
-    /// Takes a Raft message the short way, if it is of members in step. Returns whether it was.
+    /// Takes a Raft message the short way, if it is of members in step or calm. Says whether it was.
     #[inline]
     fn take_in_step(&mut self, from: NodeId, shard: ShardId, bytes: &[u8]) -> bool {
-        let Some((replica, message)) = self.replica_mut(shard).zip(Plain::read(bytes)) else {
-            return false;
-        };
+        let home = self.homes.get_mut(usize::from(shard.0)).and_then(Option::as_mut);
+        let Some((home, message)) = home.zip(Plain::read(bytes)) else { return false };
+        if let Some(calm) = home.calm_mut()
+            && calm.hear(from, &message)
+        {
+            if calm.owes {
+                self.mark_dirty(shard);
+            }
+            return true;
+        }
+        let Some(replica) = home.replica_mut() else { return false };
         let is_taken = replica.receive_in_step(from, &message);
         if is_taken && (!replica.leads() || replica.has_ready()) {
             self.mark_dirty(shard);
@@ -814,6 +823,9 @@ impl Core {
     }
 
     fn end_turn_of(&mut self, now: Now, shard: ShardId, outputs: &mut Outputs) {
+        if self.is_calm(shard) && self.end_calm_turn(shard, outputs) {
+            return;
+        }
         let Some(Some(home)) = self.homes.get_mut(usize::from(shard.0)) else { return };
         home.is_dirty = false;
         let Some(replica) = home.replica_mut() else { return };
@@ -835,10 +847,13 @@ impl Core {
         let (view, leads, has_stopped) = (replica.view(), replica.leads(), replica.has_stopped());
         let (wants_removal, has_unheard_term) =
             (replica.wants_removal(), replica.has_unheard_term());
-        let calm = replica.calm(self.config.calm_ticks_max);
+        let may_be_calm = replica.may_be_calm(self.config.calm_ticks_max) && !goes_on;
         let is_held = self.journal.is_busy() && replica.has_to_propose();
         home.is_dirty = self.work.end_part(shard);
-        home.calm = calm.filter(|_| home.astray_ticks == 0 && home.rebuilding_since.is_none());
+        // A leader's leave to send snapshots is renewed in its turns.
+        if may_be_calm && (!leads || self.transfers.has_room()) {
+            home.begin_calm(self.config.calm_ticks_max);
+        }
         if wants_removal && !home.is_removing {
             home.is_removing = true;
             self.work.queue_removal(shard);

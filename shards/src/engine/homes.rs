@@ -4,11 +4,12 @@
 //! decides what an outsider says and when it becomes a replica; here its messages are sent, behind
 //! what the log must have first, and the replica is put in its place.
 
+use super::calm::{Calm, Resident};
 use super::formation::{Outsider, Verdict};
 use super::frames::Message;
 use super::journal::Waiting;
 use super::outbox::Outbox;
-use super::replica::{Calm, Replica};
+use super::replica::Replica;
 use super::{Core, SplitMix};
 use crate::contract::{CoreConfig, Event, Health, Lane, LeaderView, Now, Outputs};
 use crate::defect::{self, Defect};
@@ -22,7 +23,7 @@ pub(super) enum Member {
     /// It has nothing, and asks around.
     Outsider(Outsider),
     /// It takes part in the group, or waits to be taken in.
-    Replica(Box<Replica>),
+    Replica(Resident),
 }
 
 /// A node whose replica belongs to another formation than the one here, and has no say about it.
@@ -38,8 +39,6 @@ pub(super) struct Stranger {
 pub(super) struct Home {
     pub(super) id: ReplicaId,
     pub(super) member: Member,
-    /// Set while ticks pass its replica by.
-    pub(super) calm: Option<Calm>,
     pub(super) is_dirty: bool,
     /// Whether its next entry waits for the end of the write that is under way.
     pub(super) is_held: bool,
@@ -71,7 +70,6 @@ impl Home {
         Home {
             id,
             member: Member::Outsider(Outsider::new(shard, id, nodes)),
-            calm: None,
             is_dirty: false,
             is_held: false,
             is_removing: false,
@@ -101,31 +99,51 @@ impl Home {
     /// Ends. Its store goes to `remains`.
     pub(super) fn leave(self, remains: &mut Remains) {
         if let Member::Replica(replica) = self.member {
-            remains.add(replica.into_store());
+            remains.add(replica.into_replica().into_store());
         }
     }
 
     /// Takes a replica in, in place of whoever was here.
     pub(super) fn house(&mut self, replica: Replica) {
-        (self.member, self.calm) = (Member::Replica(Box::new(replica)), None);
+        self.member = Member::Replica(Resident::new(replica));
         self.astray_ticks = 0;
     }
 
-    /// Its replica, which is told first of the ticks that have passed it by. Raft messages, ticks
-    /// and turns come to a replica in no other way.
+    /// Its replica, which is calm no longer then.
     #[inline]
     pub(super) fn replica_mut(&mut self) -> Option<&mut Replica> {
         let Member::Replica(replica) = &mut self.member else { return None };
-        if let Some(calm) = self.calm {
-            self.calm = None;
-            replica.end_calm(calm);
-        }
         Some(replica)
+    }
+
+    /// Lets something stand in for its replica, which [may be calm](Replica::may_be_calm), unless
+    /// ticks have something to see to in the home.
+    #[cold]
+    pub(super) fn begin_calm(&mut self, ticks_max: u32) {
+        if let Member::Replica(resident) = &mut self.member
+            && self.astray_ticks == 0
+            && self.rebuilding_since.is_none()
+        {
+            resident.begin_calm(ticks_max);
+        }
+    }
+
+    /// What stands in for its replica, while that is calm.
+    #[inline]
+    pub(super) fn calm(&self) -> Option<&Calm> {
+        let Member::Replica(resident) = &self.member else { return None };
+        resident.calm()
+    }
+
+    #[inline]
+    pub(super) fn calm_mut(&mut self) -> Option<&mut Calm> {
+        let Member::Replica(resident) = &mut self.member else { return None };
+        resident.calm_mut()
     }
 
     /// Bytes that its store holds.
     pub(super) fn store_bytes(&self) -> u64 {
-        match (&self.calm, &self.member) {
+        match (self.calm(), &self.member) {
             (Some(calm), _) => calm.store_bytes,
             (None, Member::Replica(replica)) => replica.store().bytes(),
             (None, Member::Outsider(_)) => 0,
@@ -158,7 +176,7 @@ impl Home {
                 Member::Outsider(Outsider::resume(shard, self.id, nodes, promised))
             }
             Stage::Member(_) | Stage::Newcomer => {
-                Member::Replica(Box::new(Replica::resume(config, now, shard, known)))
+                Member::Replica(Resident::new(Replica::resume(config, now, shard, known)))
             }
         };
     }

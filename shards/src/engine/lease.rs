@@ -56,6 +56,12 @@ impl Lease {
         self.forgone_ticks = self.forgone_ticks.saturating_add(1);
     }
 
+    /// Whether no read has asked for it for so long that it is not renewed.
+    #[inline]
+    pub fn is_idle(&self) -> bool {
+        self.idle_ticks >= IDLE_TICKS
+    }
+
     /// Takes the proof that this replica led in `term` when the clock said `asked_at`.
     pub fn extend(&mut self, term: Term, asked_at: Nanos) {
         let until = Nanos(asked_at.0 + self.duration.0);
@@ -84,7 +90,7 @@ impl Lease {
     pub fn wants_renewal(&self, term: Term, now: Nanos) -> bool {
         self.mode == ReadMode::Lease
             && self.forgone != Some(term)
-            && self.idle_ticks < IDLE_TICKS
+            && !self.is_idle()
             && self.left(term, now) < self.duration.0 / 2
     }
 
@@ -99,7 +105,7 @@ impl Lease {
     pub fn is_missed(&self, term: Term) -> bool {
         self.forgone == Some(term)
             && self.mode == ReadMode::Lease
-            && self.idle_ticks < IDLE_TICKS
+            && !self.is_idle()
             && self.forgone_ticks >= FORGONE_TICKS_MAX
     }
 }

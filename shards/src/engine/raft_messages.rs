@@ -217,6 +217,11 @@ impl<'a> Plain<'a> {
         })
     }
 
+    /// Whether it is no rejection, and has neither a context nor entries.
+    pub fn is_bare(&self) -> bool {
+        !self.reject && self.context.is_empty() && self.entries.is_empty()
+    }
+
     /// Whether anything follows the context.
     pub fn has_entries(&self) -> bool {
         !self.entries.is_empty()

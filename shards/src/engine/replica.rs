@@ -61,7 +61,6 @@ use self::arrears::ArrearsBook;
 pub use self::arrears::ArrearsLimit;
 use self::backlog::Backlog;
 use self::bridging::FollowerLinks;
-pub use self::calm::Calm;
 use self::claims::Claims;
 use self::comparison::Comparison;
 use self::following::Asked;
@@ -110,9 +109,6 @@ const HELD_BYTES_MAX: usize = 64 << 10;
 pub const MESSAGE_BYTES_MAX: u64 = 1 << 20;
 /// Appends on their way to one follower.
 const INFLIGHT_MESSAGES_MAX: usize = 256;
-/// How old the last stamp may get while there are deadlines. A replica that comes back knows time
-/// by the stamps in its log alone.
-const IDLE_STAMP_INTERVAL_MS: u64 = 5_000;
 /// Who lacks entries older than so many ticks (250 ms) does not keep up, and is handed no
 /// leadership.
 const KEEPS_UP_TICKS: usize = 5;
@@ -596,7 +592,7 @@ impl Replica {
 
     /// One Raft tick. `avoid` lists nodes that must not be handed the leadership.
     ///
-    /// What a follower waits for here must keep it from being [calm].
+    /// What a replica waits for here must keep it from being [calm].
     pub fn tick(&mut self, now: Now, avoid: &[NodeId], courier: &mut Courier<'_>) {
         if self.stopped.is_some() {
             return;
@@ -642,14 +638,8 @@ impl Replica {
             self.tick_pacing(now.monotonic, courier);
             self.tick_membership(avoid);
             self.tick_preference(avoid, is_draining, courier);
-            self.tick_time();
-            let running = self.clock.running(now);
-            self.compare_clocks(running, now, courier);
-            let next_due = self.store.next_due();
+            self.tick_time(now, courier);
             self.removal_wanted |= self.store.is_above_limit();
-            self.removal_wanted |= next_due.is_some_and(|due| due <= running);
-            let is_old = self.store.stamp().0 + IDLE_STAMP_INTERVAL_MS <= running.0;
-            self.stamp_wanted |= next_due.is_some() && is_old;
         }
     }
 

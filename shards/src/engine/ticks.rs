@@ -1,5 +1,5 @@
-//! The tick of a core: the one occasion on which it visits all of its shards, but for followers
-//! that are [calm](super::replica::Calm).
+//! The tick of a core: the one occasion on which it visits all of its shards, but for those
+//! that are [calm](super::calm).
 //!
 //! Raft's timeouts are counted in ticks, and the deadlines of requests are looked at in them, so
 //! that nothing needs a timer of its own. A tick writes and applies nothing: it leaves each replica
@@ -8,6 +8,7 @@
 //! Invariant: a tick is due one full tick after the last one was *delivered*. After a pause the
 //! engine ticks once, never in a burst, so that a stalled process deposes nobody on waking up.
 
+use super::calm::Calm;
 use super::frames::Message;
 use super::homes::{Home, Member, send_formation};
 use super::replica::{ArrearsLimit, SpareLogBytes};
@@ -64,8 +65,8 @@ impl Core {
             avoid.push(self.own.node);
         }
         let mut visited = std::mem::take(&mut self.shards_of_turn);
-        let mut log_bytes = self.pass_calm_by(&mut visited);
-        let mut warming = Warming::new(self, visited.iter().copied()).with_stores();
+        let mut log_bytes = self.pass_calm_by(now.monotonic, &avoid, &mut visited);
+        let mut warming = Warming::new(self, visited.iter().copied()).with_stores().with_calm();
         let mut spare = std::mem::take(&mut self.spare_log_bytes);
         let (arrears_limit, mut arrears_bytes, mut stuck_bytes) = (self.arrears_limit, 0, 0);
         let late = self.admission.late_before(now.monotonic);
@@ -108,23 +109,6 @@ impl Core {
         if self.ticks.is_multiple_of(ANNOUNCE_TICKS) {
             self.announce_all();
         }
-    }
-
-    /// Counts the tick for followers that can do without it, and adds the other shards to
-    /// `visited`. Returns what the logs of the former count for, in bytes.
-    fn pass_calm_by(&mut self, visited: &mut Vec<ShardId>) -> usize {
-        // On a swamped core every follower has to say that it is late.
-        let may_skip = !self.arrears_limit.is_exceeded();
-        let mut log_bytes = 0;
-        for &shard in self.inhabited.iter() {
-            let home = self.homes[usize::from(shard.0)].as_mut();
-            let calm = home.and_then(|home| home.calm.as_mut()).filter(|_| may_skip);
-            match calm.and_then(|calm| calm.skip_tick().then_some(calm.log_bytes)) {
-                Some(bytes) => log_bytes += bytes,
-                None => visited.push(shard),
-            }
-        }
-        log_bytes
     }
 
     /// Decides by which limit the replicas judge their arrears in the next tick.
@@ -193,8 +177,6 @@ impl Core {
             // if its node had restarted, under a new id, so that the shard can be formed anew.
             home.start_over(&self.config, shard, &mut self.random, &mut self.transfers.remains);
             self.forget_leaders(shard, outputs);
-        } else {
-            self.mark_dirty(shard);
         }
     }
 
@@ -208,7 +190,8 @@ impl Core {
     fn announce_all(&mut self) {
         for place in 0..self.inhabited.len() {
             let shard = self.inhabited[place];
-            if self.leads(shard) {
+            let calm = self.homes[usize::from(shard.0)].as_ref().and_then(Home::calm);
+            if calm.map_or_else(|| self.leads(shard), Calm::leads) {
                 self.announce(shard, self.router.view(shard));
             }
         }

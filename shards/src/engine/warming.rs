@@ -34,18 +34,25 @@ pub(super) struct Warming<S> {
     window: [Option<ShardId>; STEPS - 1],
     has_begun: bool,
     wants_stores: bool,
+    wants_calm: bool,
 }
 
 impl<S: Iterator<Item = ShardId>> Warming<S> {
     /// For who will go through `shards`, which need not exist.
     pub fn new(core: &Core, shards: S) -> Self {
         let shards = (core.inhabited.len() >= REPLICAS_MIN).then_some(shards);
-        Warming { shards, window: [None; STEPS - 1], has_begun: false, wants_stores: false }
+        let window = [None; STEPS - 1];
+        Warming { shards, window, has_begun: false, wants_stores: false, wants_calm: false }
     }
 
     /// Asks for the stores of leaders as well. Followers mostly put applying off.
     pub fn with_stores(self) -> Self {
         Warming { wants_stores: true, ..self }
+    }
+
+    /// Asks for calm replicas as well. Frames and turns mostly do without them.
+    pub fn with_calm(self) -> Self {
+        Warming { wants_calm: true, ..self }
     }
 
     /// To be called before each shard is dealt with.
@@ -59,6 +66,8 @@ impl<S: Iterator<Item = ShardId>> Warming<S> {
 
     fn step(&mut self, core: &Core) {
         let [first, second, third] = self.window;
+        let is_calm = |shard: &ShardId| core.is_calm(*shard);
+        let third = third.filter(|shard| self.wants_calm || !is_calm(shard));
         let fourth = self.shards.as_mut().and_then(Iterator::next);
         self.window = [second, third, fourth];
         if let Some(shard) = fourth {

@@ -90,6 +90,12 @@ impl ShardClock {
         Millis(u64::try_from(self.shard_ns / NANOS_PER_MILLI).unwrap_or(u64::MAX))
     }
 
+    /// The earliest moment of the monotonic clock at which [`running`](Self::running) can be `time`.
+    pub fn comes_to(&self, time: Millis) -> Nanos {
+        let left_ns = (u128::from(time.0) * NANOS_PER_MILLI).saturating_sub(self.shard_ns);
+        Nanos(self.anchor_ns.saturating_add(u64::try_from(left_ns).unwrap_or(u64::MAX)))
+    }
+
     /// About the running shard time, for what need not be exact. It leaves the clock as it is.
     #[inline]
     pub fn estimate(&self, monotonic: Nanos) -> Millis {

@@ -1,46 +1,73 @@
-//! Followers that ticks pass by: they are there, and nobody can tell.
+//! Replicas that ticks and heartbeats pass by: they are there, and nobody can tell.
 
 use crate::options::{MILLI, Options, SECOND};
 use crate::run::run_leniently;
 use crate::scenarios::{SHARD, Stage, at, quiet, set};
 use crate::seeds;
 
-fn is_calm(stage: &Stage, node: u16) -> bool {
-    stage.world.seat(at(node)).is_some_and(|seat| seat.core.is_calm(SHARD))
+/// Whether each node's replica is calm at all of many looks in the next second.
+fn stay_calm(stage: &mut Stage) -> [bool; 3] {
+    let mut were_calm = [true; 3];
+    for _ in 0..100 {
+        stage.pass(10 * MILLI).expect("no violation");
+        for (node, was_calm) in (1..).zip(&mut were_calm) {
+            *was_calm &= stage.world.seat(at(node)).is_some_and(|seat| seat.core.is_calm(SHARD));
+        }
+    }
+    were_calm
 }
 
 #[test]
-fn followers_of_a_shard_without_writes_become_calm_and_its_leader_does_not() {
+fn replicas_of_a_shard_without_requests_become_calm_also_if_keys_have_deadlines() {
     let mut stage =
         Stage::settled(Options { scrub_bytes_per_second: 0, ..quiet() }).expect("no violation");
-    for _ in 0..3 {
-        stage.ask_anew(1, set("news", None));
-        stage.pass(10 * MILLI).expect("no violation");
-        assert_eq!([1, 2, 3].map(|node| is_calm(&stage, node)), [false; 3]);
-        stage.pass(SECOND).expect("no violation");
-        assert_eq!([1, 2, 3].map(|node| is_calm(&stage, node)), [false, true, true]);
+    for (text, lives) in [("first", None), ("second", Some(60_000)), ("third", None)] {
+        stage.ask_anew(1, set(text, lives));
+        assert_eq!(stay_calm(&mut stage), [false; 3]);
+        stage.pass(2 * SECOND).expect("no violation");
+        assert_eq!(stay_calm(&mut stage), [true; 3]);
     }
     stage.judge().expect("no violation");
 }
 
-/// Every frame, reply, event and write to a log is the same, and at the same time: votes and
-/// campaigns as well as whatever else a tick sees to. Clients are so slow here that followers are
-/// calm between their requests, and when faults strike.
-#[test]
-fn cores_put_out_the_same_bytes_whether_ticks_pass_calm_followers_by_or_not() {
-    let (first, count) = seeds(100);
+/// Every frame, reply, event and write to a log has to be the same, and at the same time: votes and
+/// campaigns as well as whatever else a tick sees to.
+fn assert_calm_changes_nothing(seeds_usually: u64, draw: impl Fn(u64) -> Options) {
+    let (first, count) = seeds(seeds_usually);
     let differs = |&seed: &u64| {
-        let drawn = Options::draw(seed);
-        let think_time = drawn.think_time * [1, 10, 50][seed as usize % 3];
+        let drawn = draw(seed);
         let play = |calm_ticks_max| {
-            let options = Options { think_time, calm_ticks_max, ..drawn.clone() };
-            run_leniently(options, false)
+            run_leniently(Options { calm_ticks_max, ..drawn.clone() }, false)
                 .unwrap_or_else(|violation| panic!("seed {seed}: {violation}"))
         };
         play(drawn.calm_ticks_max) != play(0)
     };
     let different: Vec<_> = (first..first + count).filter(differs).collect();
     assert_eq!(different, [], "seeds that play differently");
+}
+
+/// Clients are so slow here that followers are calm between their requests, and when faults strike.
+#[test]
+fn cores_put_out_the_same_bytes_whether_ticks_pass_calm_followers_by_or_not() {
+    assert_calm_changes_nothing(100, |seed| {
+        let drawn = Options::draw(seed);
+        Options { think_time: drawn.think_time * [1, 10, 50][seed as usize % 3], ..drawn }
+    });
+}
+
+/// A leader needs seconds without requests and without faults.
+#[test]
+fn cores_put_out_the_same_bytes_whether_something_stands_in_for_calm_leaders_or_not() {
+    assert_calm_changes_nothing(100, |seed| {
+        let mut options = Options::draw(seed);
+        options.faults_last *= 5;
+        options.faults.make_rarer(8);
+        (options.single_clients, options.pipelining_clients) = (2, seed % 2);
+        options.think_time = [2, 6, 12][seed as usize % 3] * SECOND / u64::from(options.shards);
+        // Heartbeats at every tick, and counts of the majority between two of them.
+        options.election_ticks = [6, 6, 5, 7, 9][seed as usize % 5];
+        options
+    });
 }
 
 #[test]

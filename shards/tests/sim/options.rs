@@ -101,6 +101,31 @@ pub struct Faults {
     pub raft_delay_lasts: u64,
 }
 
+impl Faults {
+    /// Lets each strike so many times less often.
+    pub fn make_rarer(&mut self, times: u64) {
+        let intervals = [
+            &mut self.partition_every,
+            &mut self.cut_every,
+            &mut self.narrow_every,
+            &mut self.crash_every,
+            &mut self.pause_every,
+            &mut self.stall_every,
+            &mut self.clock_every,
+            &mut self.transfer_every,
+            &mut self.power_loss_every,
+            &mut self.disk_stall_every,
+            &mut self.disk_fail_every,
+            &mut self.drain_every,
+            &mut self.limit_every,
+            &mut self.flip_every,
+        ];
+        intervals.into_iter().for_each(|interval| *interval *= times);
+        let shares = [&mut self.raft_drop, &mut self.raft_duplicate, &mut self.raft_delay];
+        shares.into_iter().for_each(|share| *share /= times);
+    }
+}
+
 /// The disks of a seed. Times in nanoseconds.
 #[derive(Clone, Debug)]
 pub struct Disks {

@@ -52,6 +52,11 @@ pub(super) struct FollowerLinks {
 }
 
 impl FollowerLinks {
+    /// Whether no follower misses anything, and a tick has seen that.
+    pub fn is_blank(&self) -> bool {
+        self.told.is_empty() && self.outdone_ticks == 0
+    }
+
     fn of(&self, follower: u64) -> Option<Reach> {
         let told = self.told.iter().find(|(by, _)| *by == ReplicaId(follower).node());
         told.map(|&(_, reach)| reach)
@@ -77,13 +82,17 @@ impl Replica {
             return;
         }
         let reach = self.reach(outbox);
-        let lately = self.absent_ticks();
-        let leader = ReplicaId(message.to).node();
-        let is_asked = (self.nodes.iter().zip(&self.silent_ticks))
-            .any(|(&node, &ticks)| node != leader && node != self.me.node() && ticks < lately);
-        if is_asked || (reach.0.count_ones() as usize) < self.nodes.len() {
+        let lacks_link = (reach.0.count_ones() as usize) < self.nodes.len();
+        if lacks_link || self.is_asked_by_third(message.to) {
             message.priority = reach.0;
         }
+    }
+
+    /// Whether it has lately heard from another member than `leader`.
+    pub(super) fn is_asked_by_third(&self, leader: u64) -> bool {
+        let (leader, lately) = (ReplicaId(leader).node(), self.absent_ticks());
+        (self.nodes.iter().zip(&self.silent_ticks))
+            .any(|(&node, &ticks)| node != leader && node != self.me.node() && ticks < lately)
     }
 
     /// A leader takes them from a message that has come from one of the shard's nodes.

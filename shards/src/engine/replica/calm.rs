@@ -1,95 +1,174 @@
-//! Followers for which a tick is nothing but a count.
+//! When a replica can do without ticks and heartbeats, and how it takes those that it has missed.
 //!
-//! Two of three replicas follow, and most shards have nothing to do most of the time. To visit one
-//! costs far more than its tick does, since it has left the processor's caches. So a follower that
-//! ends a turn with nothing under way says how many ticks it can do without ([`Calm`]). Its home
-//! counts those, and hands them in before anything else reaches the replica (ADR 58). Heartbeats
-//! go on, and each is answered by raft-rs as ever.
-//!
-//! Invariants:
-//! - A replica that is handed its ticks is as if it had been there for each. It votes and campaigns
-//!   no earlier, which a [lease](crate::engine::lease) rests on, and no later.
-//! - It does without a bounded number of ticks in a row. What [`Replica::is_calm`] forgets to ask
-//!   about comes late by that much, and not never; the simulator notices it (`tests/sim/calm.rs`).
+//! What stands in for it meanwhile, and what that promises, is in [`crate::engine::calm`]. The last
+//! message of each partner goes through raft-rs as any other, so only the counting is done twice.
 
-use super::Replica;
+use bytes::Bytes;
+use raft::ProgressState;
+
 use super::touching::TOUCHES_PER_TICK;
-
-/// What a core knows of a calm follower without a look at it.
-#[derive(Clone, Copy, Debug)]
-pub struct Calm {
-    /// What its store holds, in accounted bytes.
-    pub store_bytes: u64,
-    /// What its log counts for.
-    pub log_bytes: usize,
-    skipped_ticks: u32,
-    skipped_ticks_max: u32,
-}
-
-impl Calm {
-    /// Counts a tick in the replica's place, if it can do without. Returns whether it can.
-    pub fn skip_tick(&mut self) -> bool {
-        let may_skip = self.skipped_ticks < self.skipped_ticks_max;
-        self.skipped_ticks += u32::from(may_skip);
-        may_skip
-    }
-}
+use super::{Replica, SILENT_TICKS_MAX, heartbeat_ticks};
+use crate::engine::calm::{Calm, PARTNERS_MAX, Part, Partner};
+use crate::ids::{ReplicaId, Term};
 
 impl Replica {
-    /// Whether it can do without the next ticks, as long as nothing else reaches it: without
-    /// `ticks_max` in a row at most.
+    /// Whether it can do without the next ticks, as long as nothing but the usual heartbeats reach
+    /// it: without `ticks_max` in a row at most.
     #[inline]
-    pub fn calm(&self, ticks_max: u32) -> Option<Calm> {
-        // This is all that a turn of a shard with writes pays.
-        if self.last_at_ticks[0] != self.applied.0 || !self.is_calm() {
-            return None;
-        }
-        // No election timeout is shorter, and the tick that ends one has to be seen.
-        let elapsed = self.raw.raft.election_elapsed;
-        let before_timeout = self.election_ticks.saturating_sub(elapsed + 1) as u32;
-        Some(Calm {
-            store_bytes: self.store.bytes(),
-            log_bytes: self.log.bytes(),
-            skipped_ticks: 0,
-            skipped_ticks_max: before_timeout.min(ticks_max - self.skipped_ticks),
-        })
+    pub fn may_be_calm(&self, ticks_max: u32) -> bool {
+        // The first two are all that a turn of a shard with writes or reads pays.
+        self.last_at_ticks[0] == self.applied.0
+            && (!self.leads() || self.lease.is_idle())
+            && self.skipped_ticks < ticks_max
+            && self.has_nothing_under_way()
+            && if self.leads() { self.leads_calmly() } else { self.follows_calmly() }
     }
 
-    /// Whether nothing waits that [`tick`](Self::tick), or the turn behind it, would see to.
-    fn is_calm(&self) -> bool {
-        let log = &self.raw.raft.raft_log;
+    /// What stands in for one that [may be calm](Self::may_be_calm).
+    #[cold]
+    pub fn calm(&self, ticks_max: u32) -> Calm {
+        let raft = &self.raw.raft;
+        let elapsed_ticks = raft.election_elapsed as u32;
+        // No election timeout is shorter, and the tick that ends one has to be seen.
+        let before_timeout = self.election_ticks as u32 - 1;
+        let mut calm = Calm {
+            store_bytes: self.store.bytes(),
+            log_bytes: self.log.bytes(),
+            me: self.me,
+            term: Term(raft.term),
+            commit: self.applied.0,
+            lacked_from: self.lacked_from,
+            part: Part::Follower { answers_plainly: !self.is_asked_by_third(raft.leader_id) },
+            partners: [Some(Partner::new(ReplicaId(raft.leader_id), elapsed_ticks)), None],
+            silent_ticks_max: before_timeout,
+            skipped_ticks: 0,
+            skipped_ticks_max: ticks_max - self.skipped_ticks,
+            owes: false,
+        };
+        if self.leads() {
+            calm.part = Part::Leader {
+                heartbeat_ticks: heartbeat_ticks(self.election_ticks) as u32,
+                elapsed_ticks: raft.heartbeat_elapsed() as u32,
+                until: self.time_needs_nothing_until(),
+            };
+            let mut followers = raft.prs().iter().filter(|(id, _)| **id != self.me.0);
+            calm.partners = std::array::from_fn(|_| {
+                let (&id, _) = followers.next()?;
+                Some(Partner::new(ReplicaId(id), self.silence_of(id)))
+            });
+            calm.silent_ticks_max = SILENT_TICKS_MAX;
+            // Once in an election timeout raft-rs counts who has answered.
+            let before_count = before_timeout.saturating_sub(elapsed_ticks);
+            let before_duty = before_count.min(self.comparison.ticks_before_next());
+            calm.skipped_ticks_max = calm.skipped_ticks_max.min(before_duty);
+        }
+        calm
+    }
+
+    /// Whether nothing waits that [`tick`](Self::tick), or the turn behind it, would see to in
+    /// either role.
+    fn has_nothing_under_way(&self) -> bool {
         let is_level = self.log.last() == self.applied.0
-            && log.committed == self.applied.0.0
+            && self.raw.raft.raft_log.committed == self.applied.0.0
             && self.arrears.is_level(self.applied.0)
-            && self.unpersisted == 0;
-        let has_left_office = self.gathered.is_empty()
+            && self.unpersisted == 0
+            && !self.has_ready();
+        let is_unasked = self.gathered.is_empty()
             && self.proposed.is_empty()
             && self.doubtful.is_empty()
             && self.reads.is_empty()
+            && self.questions.is_empty()
             && self.claims.is_idle()
             && self.trips.is_empty()
             && self.long_messages.is_empty()
             && !self.comparison.is_under_way()
             && !self.quarantine.is_asked();
         is_level
-            && has_left_office
-            && self.follows().is_some()
+            && is_unasked
             && self.muted_ticks == 0
             && self.follower_reads.way.is_free()
             && self.snapshot_use.is_none()
             && self.follower_reads.is_empty()
             && self.is_compact()
-            && self.store.touches_waiting() == 0
             && !self.store.has_memory_to_free()
             && !self.store.may_be_sparse()
     }
 
-    /// Takes the ticks that were counted in its place.
-    #[cold]
-    pub fn end_calm(&mut self, calm: Calm) {
+    fn follows_calmly(&self) -> bool {
+        self.follows().is_some() && self.store.touches_waiting() == 0
+    }
+
+    /// Whether it is the preferred leader of a whole shard, whose members lack nothing and have
+    /// told of no trouble.
+    fn leads_calmly(&self) -> bool {
+        let raft = &self.raw.raft;
+        let is_settled = self.rank == 0
+            && self.applied.1 == Term(raft.term)
+            && self.durable_term == Term(raft.term)
+            && raft.lead_transferee.is_none()
+            && self.campaign.is_over()
+            && !self.is_quarantined();
+        let lacks_nothing = |(&id, progress): (&u64, &raft::Progress)| {
+            progress.matched == self.applied.0.0
+                && progress.state != ProgressState::Snapshot
+                && (id == self.me.0 || self.silence_of(id) <= SILENT_TICKS_MAX)
+        };
+        let is_whole = || {
+            let conf = self.log.conf_state();
+            (conf.voters.len(), conf.learners.len()) == (self.replication, 0)
+                && self.replication <= PARTNERS_MAX + 1
+                && self.joins.is_empty()
+                && raft.prs().iter().all(lacks_nothing)
+                && self.lacked_from.0 == self.applied.0.0 + 1
+                && !self.has_news_of_members_in_step()
+        };
+        let wants_entry = self.stamp_wanted
+            || self.removal_wanted
+            || self.awaited_stamp.is_some()
+            || self.store.is_above_limit()
+            || self.store.touches_waiting() > 0 && self.store.is_nearly_full();
+        is_settled
+            && !wants_entry
+            && raft.pending_read_count() == 0
+            && self.pacing.is_at_rest()
+            && self.arrears.has_none_of_followers()
+            && self.follower_links.is_blank()
+            && !self.follower_delays.has_lateness()
+            && is_whole()
+    }
+
+    /// Takes what has happened in its place. What was owed and not sent is left to its turn.
+    pub fn end_calm(&mut self, calm: &Calm) {
         self.skipped_ticks += calm.skipped_ticks;
-        self.raw.raft.election_elapsed += calm.skipped_ticks as usize;
-        (0..calm.skipped_ticks).for_each(|_| self.count_tick());
+        for _ in 0..calm.skipped_ticks {
+            self.count_tick();
+            self.count_touch_tick();
+            if calm.leads() {
+                self.follower_delays.count_tick();
+            }
+        }
+        // Only a tick of raft-rs moves its count towards the next heartbeat.
+        let odd_ticks = match calm.part {
+            Part::Leader { heartbeat_ticks, .. } => calm.skipped_ticks % heartbeat_ticks,
+            Part::Follower { .. } => 0,
+        };
+        self.raw.raft.election_elapsed += (calm.skipped_ticks - odd_ticks) as usize;
+        (0..odd_ticks).for_each(|_| _ = self.raw.tick());
+        for partner in calm.partners.iter().flatten().filter(|partner| partner.is_heard) {
+            self.receive(partner.id.node(), calm.message_of(partner), Bytes::new());
+            if let Some(rank) = self.rank_of(partner.id.0) {
+                self.silent_ticks[rank] = partner.silent_ticks;
+            }
+            if !calm.leads() {
+                self.raw.raft.election_elapsed = partner.silent_ticks as usize;
+            }
+        }
+        if calm.leads() || !calm.owes {
+            self.raw.raft.msgs.clear();
+        }
+        if calm.leads() && calm.owes {
+            self.raw.ping();
+        }
     }
 
     /// What of a tick is a mere count, whether the replica is there for it or not.
@@ -120,8 +199,8 @@ mod tests {
                 replica.end_turn(now(), &mut journal_in_memory(), courier);
             });
         }
-        assert!(replica.is_calm());
+        assert!(replica.may_be_calm(10));
         replica.follower_reads.way.tick(true);
-        assert!(!replica.is_calm());
+        assert!(!replica.may_be_calm(10));
     }
 }

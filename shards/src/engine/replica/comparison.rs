@@ -48,6 +48,11 @@ impl Comparison {
         self.ticks = self.ticks.saturating_add(1);
     }
 
+    /// Ticks before the one at which a leader looks whether there is something to compare.
+    pub fn ticks_before_next(&self) -> u32 {
+        (COMPARISON_TICKS - 1).saturating_sub(self.ticks)
+    }
+
     /// Whether this replica has asked for digests, and not yet judged them.
     pub fn is_under_way(&self) -> bool {
         self.round.is_some()

@@ -43,6 +43,16 @@ impl FollowerDelays {
         told.map_or(Millis(0), |told| told.delay)
     }
 
+    /// Whether one of them has told any lateness.
+    pub fn has_lateness(&self) -> bool {
+        self.told.iter().any(|told| told.lateness.0 > 0)
+    }
+
+    /// Counts a tick of the leader.
+    pub fn count_tick(&mut self) {
+        self.settled_ticks = self.settled_ticks.saturating_add(1);
+    }
+
     /// Whether one of them has far less processor time than a core with this delay.
     pub fn is_any_starved(&self, own: &Delay) -> bool {
         self.told.iter().any(|told| own.is_starved(told.lateness))
@@ -75,9 +85,8 @@ impl Replica {
     /// Once per tick of a leader: gives the shard away if the core wants that and somebody is fit
     /// for it. Returns whether it does. `avoid` lists nodes that are about to stop.
     pub(super) fn give_way(&mut self, avoid: &[NodeId], courier: &mut Courier<'_>) -> bool {
-        let settled_ticks = &mut self.follower_delays.settled_ticks;
-        *settled_ticks = settled_ticks.saturating_add(1);
-        if *settled_ticks < SETTLING_TICKS || !courier.delay.gives_away() {
+        self.follower_delays.count_tick();
+        if self.follower_delays.settled_ticks < SETTLING_TICKS || !courier.delay.gives_away() {
             return false;
         }
         let fit: Vec<u64> = self

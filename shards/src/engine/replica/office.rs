@@ -25,7 +25,7 @@ pub(super) const CAUGHT_UP_ENTRIES: u64 = 256;
 const STABLE_TICKS: u32 = 40;
 /// Ticks after which a learner that is sent entries and stays behind is promoted anyway (2 s).
 const LEARNING_TICKS_MAX: u32 = 40;
-/// Ticks between two heartbeats (100 ms): each costs a visit to every replica of an idle core.
+/// Ticks between two heartbeats (100 ms): each costs an idle core a message per follower.
 pub(super) const HEARTBEAT_TICKS: u32 = 2;
 /// Heartbeats that a leader sends within an election timeout, at least, if that has so many ticks.
 const HEARTBEATS_PER_ELECTION: usize = 3;
@@ -55,7 +55,19 @@ pub(super) struct Campaign {
     ticks: u8,
 }
 
+impl Campaign {
+    /// Whether a leader has nothing left of the time that its campaign has taken.
+    pub fn is_over(&self) -> bool {
+        self.ticks == 0
+    }
+}
+
 impl Replica {
+    /// Ticks since the node of a member was last heard of.
+    pub(super) fn silence_of(&self, id: u64) -> u32 {
+        self.rank_of(id).map_or(u32::MAX, |rank| self.silent_ticks[rank])
+    }
+
     /// Notes that `node` is empty and asks to be taken in as `id`.
     pub fn note_join(&mut self, node: NodeId, id: ReplicaId) {
         let conf = self.log.conf_state();

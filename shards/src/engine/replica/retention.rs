@@ -91,7 +91,7 @@ impl Replica {
         let mut held = Holdings { by_all: all, by_present: all, is_slowest_fed: false };
         for (&id, progress) in self.raw.raft.prs().iter().filter(|(id, _)| **id != self.me.0) {
             let Some(last) = last_held(progress, base) else { continue };
-            let silent_ticks = || self.rank_of(id).map_or(u32::MAX, |rank| self.silent_ticks[rank]);
+            let silent_ticks = || self.silence_of(id);
             if last < held.by_all {
                 held.by_all = last;
                 // One that is probed has refused a long message that overtook a short one, or has

@@ -243,7 +243,7 @@ fn a_follower_that_rests_from_claims_is_not_calm() {
                 follower.end_turn(now(), &mut journal, courier);
             });
         }
-        follower.calm(10).is_some()
+        follower.may_be_calm(10)
     };
     follower.claims = replica.claims;
     assert!(!is_calm_behind_ticks(&mut follower, Nanos(2)));

@@ -22,12 +22,15 @@ use super::Replica;
 use crate::contract::{Event, Now};
 use crate::defect::{self, Defect};
 use crate::engine::Courier;
-use crate::ids::{Index, Millis, Term};
+use crate::ids::{Index, Millis, Nanos, Term};
 use crate::store::ShardClock;
 
 /// A leader says so where its wall clock and its shard's time are this far apart. Failovers and
 /// clocks that are kept in step come to far less.
 const APART_MS_MIN: u64 = 8_000;
+/// How old the last stamp may get while there are deadlines. A replica that comes back knows time
+/// by the stamps in its log alone.
+const IDLE_STAMP_INTERVAL_MS: u64 = 5_000;
 
 /// What a voter says of the time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,17 +150,43 @@ impl Replica {
         }
     }
 
-    /// A follower that has caught up has set its clock by old stamps, and gets a new one.
-    pub(super) fn tick_time(&mut self) {
-        let members = self.raw.raft.prs().iter();
-        let in_step = members.filter(|(_, it)| it.state == ProgressState::Replicate).count();
+    /// Once per tick of a leader: sees whether the time calls for an entry.
+    pub(super) fn tick_time(&mut self, now: Now, courier: &mut Courier<'_>) {
+        // A follower that has caught up has set its clock by old stamps, and gets a new one.
+        let in_step = self.members_in_step();
         let before = std::mem::replace(&mut self.timekeeping.in_step, in_step);
         self.stamp_wanted |= in_step > before && self.store.stamp() > Millis(0);
+        // To read the clock steers it. So that is left to ticks that a calm leader is there for.
+        let ends_timeout = self.raw.raft.election_elapsed == 0;
+        if !ends_timeout && now.monotonic < self.time_needs_nothing_until() {
+            return;
+        }
+        let running = self.clock.running(now);
+        self.compare_clocks(running, now, courier);
+        if let Some(next_due) = self.store.next_due() {
+            self.removal_wanted |= next_due <= running;
+            self.stamp_wanted |= self.store.stamp().0 + IDLE_STAMP_INTERVAL_MS <= running.0;
+        }
+    }
+
+    /// Before this moment nothing expires, and the last stamp is new enough.
+    pub(super) fn time_needs_nothing_until(&self) -> Nanos {
+        let Some(next_due) = self.store.next_due() else { return Nanos(u64::MAX) };
+        self.clock.comes_to(next_due.min(Millis(self.store.stamp().0 + IDLE_STAMP_INTERVAL_MS)))
+    }
+
+    fn members_in_step(&self) -> usize {
+        self.raw.raft.prs().iter().filter(|(_, it)| it.state == ProgressState::Replicate).count()
+    }
+
+    /// Whether more or fewer members are in step than the last tick has seen.
+    pub(super) fn has_news_of_members_in_step(&self) -> bool {
+        self.members_in_step() != self.timekeeping.in_step
     }
 
     /// Says so where the wall clock is far from the `running` time, and again where that doubles.
     /// Which of them is right, only a human knows.
-    pub(super) fn compare_clocks(&mut self, running: Millis, now: Now, courier: &mut Courier<'_>) {
+    fn compare_clocks(&mut self, running: Millis, now: Now, courier: &mut Courier<'_>) {
         // Until it has taken office, its clock lacks the time that it was down.
         if self.led_term != Some(Term(self.raw.raft.term)) {
             return;

@@ -1,0 +1,281 @@
+//! What stands in for a replica that has nothing to do.
+//!
+//! Most shards have nothing to do most of the time. To visit a replica costs far more than its tick
+//! or a heartbeat does, since it has left the processor's caches. So one that ends a turn with
+//! nothing under way leaves a [`Calm`] in its home, which counts the ticks, and sends, answers and
+//! hears the heartbeats that tell nothing new (ADR 58, ADR 103). It decides nothing: a timeout, a
+//! leader's count of its majority and any other message are for the replica.
+//!
+//! Invariants:
+//! - Nothing changes a replica before it was handed what it has missed: see [`Resident`].
+//! - It is then as if it had been there. It votes and campaigns no earlier, which a
+//!   [lease](super::lease) rests on, and no later. Nobody outside the core can tell a difference.
+//! - It does without a bounded number of ticks in a row. What [`Replica::may_be_calm`] forgets
+//!   comes late by that much, and not never; the simulator notices it (`tests/sim/calm.rs`).
+
+use std::ops::{Deref, DerefMut};
+
+use raft::eraftpb::{Message, MessageType};
+
+use super::Core;
+use super::homes::Home;
+use super::raft_messages::Plain;
+use super::replica::{Replica, tell_delay};
+use crate::contract::{Lane, Outputs};
+use crate::ids::{Index, Millis, Nanos, NodeId, ReplicaId, ShardId, Term};
+
+/// A leader with more followers is never calm.
+pub const PARTNERS_MAX: usize = 2;
+
+const HEARTBEAT: i32 = MessageType::MsgHeartbeat as i32;
+const ANSWER: i32 = MessageType::MsgHeartbeatResponse as i32;
+
+/// A replica in its home. Whoever borrows it mutably ends its calm; who only looks sees it as it
+/// was when that began.
+#[derive(Debug)]
+pub(super) struct Resident {
+    replica: Box<Replica>,
+    calm: Option<Calm>,
+}
+
+impl Resident {
+    pub fn new(replica: Replica) -> Self {
+        Resident { replica: Box::new(replica), calm: None }
+    }
+
+    pub fn into_replica(self) -> Box<Replica> {
+        self.replica
+    }
+
+    #[inline]
+    pub fn calm(&self) -> Option<&Calm> {
+        self.calm.as_ref()
+    }
+
+    #[inline]
+    pub fn calm_mut(&mut self) -> Option<&mut Calm> {
+        self.calm.as_mut()
+    }
+
+    /// Right behind a turn of a replica that [may be calm](Replica::may_be_calm).
+    pub fn begin_calm(&mut self, ticks_max: u32) {
+        self.calm = Some(self.replica.calm(ticks_max));
+    }
+
+    #[cold]
+    fn end_calm(&mut self) {
+        if let Some(calm) = self.calm.take() {
+            self.replica.end_calm(&calm);
+        }
+    }
+}
+
+impl Deref for Resident {
+    type Target = Replica;
+
+    #[inline]
+    fn deref(&self) -> &Replica {
+        &self.replica
+    }
+}
+
+impl DerefMut for Resident {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut Replica {
+        if self.calm.is_some() {
+            self.end_calm();
+        }
+        &mut self.replica
+    }
+}
+
+/// What a core knows of a calm replica without a look at it, and what that has missed.
+#[derive(Debug)]
+pub struct Calm {
+    /// What its store holds, in accounted bytes.
+    pub store_bytes: u64,
+    /// What its log counts for.
+    pub log_bytes: usize,
+    pub me: ReplicaId,
+    pub term: Term,
+    /// Where its log ends. All of that is committed and applied.
+    pub commit: Index,
+    /// The first entry that a member lacks, as heartbeats tell it.
+    pub lacked_from: Index,
+    pub part: Part,
+    /// Its leader, or its followers.
+    pub partners: [Option<Partner>; PARTNERS_MAX],
+    /// A tick that would leave one of them silent for longer is for the replica.
+    pub silent_ticks_max: u32,
+    pub skipped_ticks: u32,
+    pub skipped_ticks_max: u32,
+    /// Whether this turn has to send each partner a heartbeat, or the answer to one.
+    pub owes: bool,
+}
+
+/// Whether a calm replica follows or leads.
+#[derive(Clone, Copy, Debug)]
+pub enum Part {
+    Follower {
+        /// Whether its answers have nothing to tell of other members.
+        answers_plainly: bool,
+    },
+    Leader {
+        heartbeat_ticks: u32,
+        /// How many of them have passed since the last heartbeat.
+        elapsed_ticks: u32,
+        /// From when on its shard's time may call for an entry.
+        until: Nanos,
+    },
+}
+
+/// Whom a calm replica exchanges heartbeats with.
+#[derive(Clone, Copy, Debug)]
+pub struct Partner {
+    pub id: ReplicaId,
+    pub silent_ticks: u32,
+    /// Whether the replica has missed a message of it.
+    pub is_heard: bool,
+    /// The delay that the last of them has told.
+    pub delay: Millis,
+}
+
+impl Partner {
+    pub fn new(id: ReplicaId, silent_ticks: u32) -> Self {
+        Partner { id, silent_ticks, is_heard: false, delay: Millis(0) }
+    }
+}
+
+impl Calm {
+    #[inline]
+    pub fn leads(&self) -> bool {
+        matches!(self.part, Part::Leader { .. })
+    }
+
+    /// Counts a tick in the replica's place, if that can do without. Returns whether it can.
+    pub fn skip_tick(&mut self, now: Nanos) -> bool {
+        let is_overdue = |partner: &Partner| partner.silent_ticks >= self.silent_ticks_max;
+        if self.skipped_ticks >= self.skipped_ticks_max
+            || self.partners.iter().flatten().any(is_overdue)
+            || matches!(self.part, Part::Leader { until, .. } if until <= now)
+        {
+            return false;
+        }
+        self.skipped_ticks += 1;
+        self.partners.iter_mut().flatten().for_each(|partner| partner.silent_ticks += 1);
+        if let Part::Leader { heartbeat_ticks, elapsed_ticks, .. } = &mut self.part {
+            *elapsed_ticks = (*elapsed_ticks + 1) % *heartbeat_ticks;
+            self.owes |= *elapsed_ticks == 0;
+        }
+        true
+    }
+
+    /// Takes a message from `from`'s node if it is a partner's heartbeat, or answer to one, that
+    /// tells nothing new and is no round of reads. Returns whether it was.
+    pub fn hear(&mut self, from: NodeId, message: &Plain<'_>) -> bool {
+        let is_expected = match self.part {
+            Part::Follower { answers_plainly } => {
+                (message.msg_type, message.reject_hint) == (HEARTBEAT, self.lacked_from.0)
+                    && answers_plainly
+                    && !self.owes
+            }
+            // The other two fields tell of arrears and of lateness.
+            Part::Leader { .. } => {
+                (message.msg_type, message.reject_hint, message.index) == (ANSWER, 0, 0)
+            }
+        };
+        let is_usual = is_expected
+            && (message.to, message.term, message.commit)
+                == (self.me.0, self.term.0, self.commit.0)
+            && ReplicaId(message.from).node() == from
+            && message.is_bare();
+        let sender = self.partners.iter_mut().flatten().find(|it| it.id.0 == message.from);
+        let Some(sender) = sender.filter(|_| is_usual) else { return false };
+        (sender.silent_ticks, sender.is_heard, sender.delay) = (0, true, Millis(message.log_term));
+        self.owes |= !self.leads();
+        true
+    }
+
+    /// The last message that was heard of `partner`, as far as it matters.
+    pub fn message_of(&self, partner: &Partner) -> Message {
+        let message = self.message(!self.leads(), partner.id, self.me);
+        Message { log_term: partner.delay.0, ..message }
+    }
+
+    fn message(&self, is_heartbeat: bool, from: ReplicaId, to: ReplicaId) -> Message {
+        Message {
+            msg_type: if is_heartbeat { HEARTBEAT } else { ANSWER },
+            from: from.0,
+            to: to.0,
+            term: self.term.0,
+            commit: self.commit.0,
+            reject_hint: if is_heartbeat { self.lacked_from.0 } else { 0 },
+            ..Message::default()
+        }
+    }
+}
+
+impl Core {
+    /// Counts the tick for replicas that can do without it, and adds the other shards to `visited`.
+    /// Returns what the logs of the former count for, in bytes. `avoid` lists the nodes that are
+    /// about to stop.
+    pub(super) fn pass_calm_by(
+        &mut self,
+        now: Nanos,
+        avoid: &[NodeId],
+        visited: &mut Vec<ShardId>,
+    ) -> usize {
+        // On a swamped core every follower has to say that it is late.
+        let may_skip = !self.arrears_limit.is_exceeded();
+        let stays_in_office = avoid.is_empty() && !self.delay.gives_away();
+        let mut log_bytes = 0;
+        for place in 0..self.inhabited.len() {
+            let shard = self.inhabited[place];
+            let calm = self.homes[usize::from(shard.0)].as_mut().and_then(Home::calm_mut);
+            let calm = calm.filter(|calm| may_skip && (stays_in_office || !calm.leads()));
+            match calm.and_then(|calm| calm.skip_tick(now).then_some(&*calm)) {
+                Some(calm) => {
+                    log_bytes += calm.log_bytes;
+                    if !calm.leads() {
+                        continue;
+                    }
+                }
+                None => visited.push(shard),
+            }
+            self.mark_dirty(shard);
+        }
+        log_bytes
+    }
+
+    /// Ends the turn in the place of a calm replica, unless the core has something to tell that.
+    /// Returns whether it has.
+    #[cold]
+    pub(super) fn end_calm_turn(&mut self, shard: ShardId, outputs: &mut Outputs) -> bool {
+        let Some(Some(home)) = self.homes.get_mut(usize::from(shard.0)) else { return false };
+        let (view, outbox) = (home.told, &mut self.outbox);
+        let Some(calm) = home.calm_mut() else { return false };
+        let is_linked = |node| outbox.reaches(outbox.home(shard, node));
+        let is_usual = match calm.leads() {
+            true => self.transfers.has_room(),
+            false => self.config.placement.replicas(shard).all(is_linked),
+        };
+        if !is_usual {
+            return false;
+        }
+        if std::mem::take(&mut calm.owes) {
+            for partner in calm.partners.iter().flatten() {
+                let mut message = calm.message(calm.leads(), calm.me, partner.id);
+                tell_delay(&self.delay, &mut message);
+                let to = outbox.home(shard, partner.id.node());
+                if let Some(frame) = outbox.frame(to, Lane::Turn) {
+                    frame.raft(shard, &message);
+                }
+            }
+        }
+        home.is_dirty = self.work.end_part(shard);
+        if self.router.observe_own(shard, view) {
+            self.publish(shard, outputs);
+        }
+        true
+    }
+}
