@@ -13,6 +13,7 @@
 //! - It does without a bounded number of ticks in a row. What [`Replica::may_be_calm`] forgets
 //!   comes late by that much, and not never; the simulator notices it (`tests/sim/calm.rs`).
 
+use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
 
 use raft::eraftpb::{Message, MessageType};
@@ -218,22 +219,24 @@ impl Calm {
 impl Core {
     /// Counts the tick for replicas that can do without it, and adds the other shards to `visited`.
     /// Returns what the logs of the former count for, in bytes. `avoid` lists the nodes that are
-    /// about to stop.
+    /// about to stop, and `clogged` those that are late with reads which followers have left them.
     pub(super) fn pass_calm_by(
         &mut self,
         now: Nanos,
         avoid: &[NodeId],
+        clogged: &BTreeSet<NodeId>,
         visited: &mut Vec<ShardId>,
     ) -> usize {
         // On a swamped core every follower has to say that it is late.
-        let may_skip = !self.arrears_limit.is_exceeded();
-        let stays_in_office = avoid.is_empty() && !self.delay.gives_away();
+        let followers_may_skip = !self.arrears_limit.is_exceeded() && clogged.is_empty();
+        let leaders_may_skip = followers_may_skip && avoid.is_empty() && !self.delay.gives_away();
+        let may_skip =
+            |calm: &&mut Calm| if calm.leads() { leaders_may_skip } else { followers_may_skip };
         let mut log_bytes = 0;
         for place in 0..self.inhabited.len() {
             let shard = self.inhabited[place];
             let calm = self.homes[usize::from(shard.0)].as_mut().and_then(Home::calm_mut);
-            let calm = calm.filter(|calm| may_skip && (stays_in_office || !calm.leads()));
-            match calm.and_then(|calm| calm.skip_tick(now).then_some(&*calm)) {
+            match calm.filter(may_skip).and_then(|calm| calm.skip_tick(now).then_some(&*calm)) {
                 Some(calm) => {
                     log_bytes += calm.log_bytes;
                     if !calm.leads() {

@@ -47,7 +47,7 @@ impl Core {
             return;
         }
         self.publish(shard, outputs);
-        // The leader of an earlier term would not be believed.
+        // A later term shows that this replica hears a majority, and will hear of its leader.
         let leader = former.leader.filter(|_| former.term == view.term);
         if let Some(node) = leader.filter(|&node| node != self.own.node) {
             self.router.probe(shard, self.outbox.home(shard, node));

@@ -64,13 +64,13 @@ impl Core {
         if self.journal.is_stalled() && !avoid.contains(&self.own.node) {
             avoid.push(self.own.node);
         }
+        let late = self.admission.late_before(now.monotonic);
+        let clogged = self.router.owing_left_reads(late);
         let mut visited = std::mem::take(&mut self.shards_of_turn);
-        let mut log_bytes = self.pass_calm_by(now.monotonic, &avoid, &mut visited);
+        let mut log_bytes = self.pass_calm_by(now.monotonic, &avoid, &clogged, &mut visited);
         let mut warming = Warming::new(self, visited.iter().copied()).with_stores().with_calm();
         let mut spare = std::mem::take(&mut self.spare_log_bytes);
         let (arrears_limit, mut arrears_bytes, mut stuck_bytes) = (self.arrears_limit, 0, 0);
-        let late = self.admission.late_before(now.monotonic);
-        let clogged = self.router.owing_left_reads(late);
         for &shard in &visited {
             warming.advance(self);
             if let Some(replica) = self.replica_mut(shard) {

@@ -5,29 +5,33 @@ use crate::run::run_leniently;
 use crate::scenarios::{SHARD, Stage, at, quiet, set};
 use crate::seeds;
 
-/// Whether each node's replica is calm at all of many looks in the next second.
-fn stay_calm(stage: &mut Stage) -> [bool; 3] {
-    let mut were_calm = [true; 3];
+/// How many replicas are calm at all of many looks in the next second.
+fn count_calm(stage: &mut Stage) -> usize {
+    let mut nodes: Vec<_> = (1..=stage.world.options.nodes()).collect();
     for _ in 0..100 {
         stage.pass(10 * MILLI).expect("no violation");
-        for (node, was_calm) in (1..).zip(&mut were_calm) {
-            *was_calm &= stage.world.seat(at(node)).is_some_and(|seat| seat.core.is_calm(SHARD));
-        }
+        nodes.retain(|&node| stage.world.seat(at(node)).is_some_and(|it| it.core.is_calm(SHARD)));
     }
-    were_calm
+    nodes.len()
 }
 
+/// The many values have the log cut, which leaves more behind in a leader than a single one does.
 #[test]
-fn replicas_of_a_shard_without_requests_become_calm_also_if_keys_have_deadlines() {
-    let mut stage =
-        Stage::settled(Options { scrub_bytes_per_second: 0, ..quiet() }).expect("no violation");
-    for (text, lives) in [("first", None), ("second", Some(60_000)), ("third", None)] {
-        stage.ask_anew(1, set(text, lives));
-        assert_eq!(stay_calm(&mut stage), [false; 3]);
-        stage.pass(2 * SECOND).expect("no violation");
-        assert_eq!(stay_calm(&mut stage), [true; 3]);
+fn all_replicas_of_a_shard_become_calm_whatever_was_written_to_it_last() {
+    for nodes in [1, 3] {
+        let options = Options { cores: vec![1; nodes], scrub_bytes_per_second: 0, ..quiet() };
+        let mut stage = Stage::settled(options).expect("no violation");
+        for (writes, bytes, lives) in [(1, 1, None), (1, 2, Some(60 * SECOND)), (30, 5_000, None)] {
+            for number in 0..writes {
+                stage.ask_anew(1, set(&format!("{number:bytes$}"), lives));
+                stage.pass(10 * MILLI).expect("no violation");
+            }
+            assert_eq!(count_calm(&mut stage), 0);
+            stage.pass(2 * SECOND).expect("no violation");
+            assert_eq!(count_calm(&mut stage), nodes, "behind values of {bytes} bytes");
+        }
+        stage.judge().expect("no violation");
     }
-    stage.judge().expect("no violation");
 }
 
 /// Every frame, reply, event and write to a log has to be the same, and at the same time: votes and

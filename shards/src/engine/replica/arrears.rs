@@ -65,11 +65,6 @@ impl ArrearsBook {
         self.own == Arrears::None && self.committed_at_ticks[0] == committed
     }
 
-    /// Whether no follower has told of any.
-    pub fn has_none_of_followers(&self) -> bool {
-        self.followers.is_empty()
-    }
-
     /// For a replica whose log ends here when it starts.
     pub fn new(recovered: Index) -> Self {
         let committed_at_ticks = [Index(0); KEEPS_UP_TICKS];

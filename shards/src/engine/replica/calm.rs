@@ -4,12 +4,11 @@
 //! message of each partner goes through raft-rs as any other, so only the counting is done twice.
 
 use bytes::Bytes;
-use raft::ProgressState;
 
 use super::touching::TOUCHES_PER_TICK;
 use super::{Replica, SILENT_TICKS_MAX, heartbeat_ticks};
 use crate::engine::calm::{Calm, PARTNERS_MAX, Part, Partner};
-use crate::ids::{ReplicaId, Term};
+use crate::ids::{Index, ReplicaId, Term};
 
 impl Replica {
     /// Whether it can do without the next ticks, as long as nothing but the usual heartbeats reach
@@ -56,6 +55,7 @@ impl Replica {
                 let (&id, _) = followers.next()?;
                 Some(Partner::new(ReplicaId(id), self.silence_of(id)))
             });
+            calm.lacked_from = Index(calm.commit.0 + 1);
             calm.silent_ticks_max = SILENT_TICKS_MAX;
             // Once in an election timeout raft-rs counts who has answered.
             let before_count = before_timeout.saturating_sub(elapsed_ticks);
@@ -104,13 +104,11 @@ impl Replica {
         let raft = &self.raw.raft;
         let is_settled = self.rank == 0
             && self.applied.1 == Term(raft.term)
-            && self.durable_term == Term(raft.term)
             && raft.lead_transferee.is_none()
-            && self.campaign.is_over()
             && !self.is_quarantined();
         let lacks_nothing = |(&id, progress): (&u64, &raft::Progress)| {
             progress.matched == self.applied.0.0
-                && progress.state != ProgressState::Snapshot
+                && self.applies_in_time(id)
                 && (id == self.me.0 || self.silence_of(id) <= SILENT_TICKS_MAX)
         };
         let is_whole = || {
@@ -119,19 +117,15 @@ impl Replica {
                 && self.replication <= PARTNERS_MAX + 1
                 && self.joins.is_empty()
                 && raft.prs().iter().all(lacks_nothing)
-                && self.lacked_from.0 == self.applied.0.0 + 1
                 && !self.has_news_of_members_in_step()
         };
         let wants_entry = self.stamp_wanted
             || self.removal_wanted
-            || self.awaited_stamp.is_some()
-            || self.store.is_above_limit()
             || self.store.touches_waiting() > 0 && self.store.is_nearly_full();
         is_settled
             && !wants_entry
             && raft.pending_read_count() == 0
-            && self.pacing.is_at_rest()
-            && self.arrears.has_none_of_followers()
+            && self.pacing.has_forgiven()
             && self.follower_links.is_blank()
             && !self.follower_delays.has_lateness()
             && is_whole()

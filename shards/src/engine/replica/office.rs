@@ -55,13 +55,6 @@ pub(super) struct Campaign {
     ticks: u8,
 }
 
-impl Campaign {
-    /// Whether a leader has nothing left of the time that its campaign has taken.
-    pub fn is_over(&self) -> bool {
-        self.ticks == 0
-    }
-}
-
 impl Replica {
     /// Ticks since the node of a member was last heard of.
     pub(super) fn silence_of(&self, id: u64) -> u32 {

@@ -71,10 +71,9 @@ impl Pacing {
         }
     }
 
-    /// Whether nobody is waited for, and nothing is held against anybody.
-    pub fn is_at_rest(&self) -> bool {
-        self.ceiling_bytes.min(self.rationed_bytes) == usize::MAX
-            && (self.pause_ticks, self.next_pause_ticks) == (0, PAUSE_TICKS_MIN)
+    /// Whether it is as if no follower had ever been left behind.
+    pub fn has_forgiven(&self) -> bool {
+        (self.pause_ticks, self.next_pause_ticks) == (0, PAUSE_TICKS_MIN)
     }
 
     /// Whether a follower was left behind a short time ago.
