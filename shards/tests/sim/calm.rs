@@ -1,5 +1,7 @@
 //! Replicas that ticks and heartbeats pass by: they are there, and nobody can tell.
 
+use shards::contract::STUB_BYTES_MIN;
+
 use crate::options::{MILLI, Options, SECOND};
 use crate::run::run_leniently;
 use crate::scenarios::{SHARD, Stage, at, quiet, set};
@@ -19,7 +21,12 @@ fn count_calm(stage: &mut Stage) -> usize {
 #[test]
 fn all_replicas_of_a_shard_become_calm_whatever_was_written_to_it_last() {
     for nodes in [1, 3] {
-        let options = Options { cores: vec![1; nodes], scrub_bytes_per_second: 0, ..quiet() };
+        let options = Options {
+            cores: vec![1; nodes],
+            scrub_bytes_per_second: 0,
+            stub_bytes_min: STUB_BYTES_MIN,
+            ..quiet()
+        };
         let mut stage = Stage::settled(options).expect("no violation");
         for (writes, bytes, lives) in [(1, 1, None), (1, 2, Some(60 * SECOND)), (30, 5_000, None)] {
             for number in 0..writes {
