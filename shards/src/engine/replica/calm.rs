@@ -136,7 +136,6 @@ impl Replica {
         self.skipped_ticks += calm.skipped_ticks;
         for _ in 0..calm.skipped_ticks {
             self.count_tick();
-            self.count_touch_tick();
             if calm.leads() {
                 self.follower_delays.count_tick();
             }

@@ -19,14 +19,6 @@ pub(super) const TOUCHES_PER_TICK: usize = 512;
 const TOUCH_TICKS_MAX: u32 = 8;
 
 impl Replica {
-    /// Counts for how long touches have waited at a leader.
-    pub(super) fn count_touch_tick(&mut self) {
-        self.touch_ticks = match self.store.touches_waiting() {
-            0 => 0,
-            _ => self.touch_ticks.saturating_add(u32::from(self.leads())),
-        };
-    }
-
     /// The touches that go with the next entry, encoded.
     pub(super) fn touches_to_propose(&mut self) -> Vec<u8> {
         let mut touches = Vec::new();
@@ -45,11 +37,13 @@ impl Replica {
 
     /// Counts a tick.
     pub(super) fn tick_touches(&mut self, courier: &mut Courier<'_>) {
-        self.count_touch_tick();
-        if self.store.touches_waiting() == 0 {
+        let waiting = self.store.touches_waiting();
+        if waiting == 0 {
+            self.touch_ticks = 0;
             return;
         }
         if self.leads() {
+            self.touch_ticks = self.touch_ticks.saturating_add(1);
             let is_time = self.touch_ticks >= TOUCH_TICKS_MAX;
             self.stamp_wanted |= is_time && self.store.is_nearly_full();
         } else if let Some(leader) = self.follows() {
