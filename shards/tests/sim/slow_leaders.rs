@@ -3,7 +3,7 @@
 //! It gets one turn in a tenth of a second, or its disk ends a write only now and then. Clients
 //! write to node 2, and node 1 is the one that is slow.
 
-use shards::contract::{AdminCommand, Durability, LEADER_DELAY_MAX, Role};
+use shards::contract::{AdminCommand, CALM_TICKS_MAX, Durability, LEADER_DELAY_MAX, Role};
 use shards::ids::{NodeId, ShardId};
 
 use crate::laggards::{Load, Play};
@@ -104,6 +104,18 @@ fn a_shard_goes_to_no_follower_that_is_slow_as_well() {
     write_beside(&mut play, Slow::Processor, &[1, 2], NOTHING, 10 * SECOND);
     assert_eq!(play.stage.world.checkers.given_to, [NodeId(3); 4]);
     assert_eq!(led(&play), [0, 0, 6]);
+}
+
+#[test]
+fn idle_shards_leave_a_slow_node_at_the_same_moments_whether_they_are_calm_or_not() {
+    let [with, without] = [CALM_TICKS_MAX, 0].map(|calm_ticks_max| {
+        let options = Options { shards: 12, calm_ticks_max, scrub_bytes_per_second: 0, ..quiet() };
+        let mut play = play(options);
+        write_beside(&mut play, Slow::Processor, &[1], NOTHING, 10 * SECOND);
+        assert_eq!(led(&play), [0, 6, 6]);
+        play.stage.world.trace()
+    });
+    assert_eq!(with, without);
 }
 
 #[test]

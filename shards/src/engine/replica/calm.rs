@@ -178,8 +178,77 @@ impl Replica {
 
 #[cfg(test)]
 mod tests {
+    use raft::eraftpb::{Message, MessageType};
+
     use super::super::arrears::ArrearsLimit;
-    use super::super::tests::{id, journal_in_memory, member, now, with_courier};
+    use super::super::tests::{id, journal_in_memory, leader, member, now, with_courier};
+    use super::*;
+    use crate::contract::Finding;
+    use crate::ids::{Nanos, NodeId};
+
+    /// A node answers a heartbeat, or whatever `change` makes of that.
+    fn hear(replica: &mut Replica, node: u16, change: impl FnOnce(&mut Message)) {
+        let (msg_type, term) = (MessageType::MsgHeartbeatResponse as i32, replica.raw.raft.term);
+        let (from, to) = (id(node).0, id(1).0);
+        let mut answer = Message { msg_type, from, to, term, ..Message::default() };
+        change(&mut answer);
+        assert!(replica.receive(NodeId(node), answer, Bytes::new()));
+    }
+
+    /// A leader whose followers have had everything for some seconds.
+    fn idle_leader() -> Replica {
+        let (mut replica, mut journal) = (leader(), journal_in_memory());
+        for _ in 0..100 {
+            replica.tick_arrears(ArrearsLimit::default());
+            with_courier(|courier| {
+                courier.work.begin_turn(&mut Vec::new());
+                replica.tick(now(), &[], courier);
+                replica.end_turn(now(), &mut journal, courier);
+            });
+            let (msg_type, index) = (MessageType::MsgAppendResponse as i32, replica.log.last().0);
+            for node in [2, 3] {
+                hear(&mut replica, node, |it| (it.msg_type, it.index) = (msg_type, index));
+            }
+        }
+        // No follower tells a digest here, so that comparisons would begin anew for ever.
+        replica.comparison = Default::default();
+        replica
+    }
+
+    /// Seeds of the simulator seldom have just one of these on a shard that is idle.
+    #[test]
+    fn a_leader_is_not_calm_while_its_tick_has_anything_to_see_to() {
+        type Cause = fn(&mut Replica);
+        let troubles: [(&str, Cause); 12] = [
+            ("a follower lacks an entry", |it| {
+                it.raw.raft.mut_prs().get_mut(id(3).0).expect("a member").matched -= 1;
+            }),
+            ("a follower is late", |it| hear(it, 3, |answer| answer.reject_hint = 1)),
+            ("a follower lacks a link", |it| hear(it, 3, |answer| answer.priority = 5)),
+            ("a follower is starved", |it| {
+                hear(it, 3, |answer| (answer.log_term, answer.index) = (90, 90));
+            }),
+            ("a node wants in", |it| it.note_join(NodeId(3), ReplicaId::new(NodeId(3), 2))),
+            ("a member is missing", |it| it.replication += 1),
+            ("it hands over", |it| it.raw.raft.lead_transferee = Some(id(2).0)),
+            ("it is damaged", |it| {
+                with_courier(|courier| _ = it.quarantine(Nanos(1), Finding::Damage, courier));
+            }),
+            ("a round is unanswered", |it| {
+                it.raw.read_index(vec![1]);
+                it.raw.raft.msgs.clear();
+            }),
+            ("a message waits", |it| it.raw.ping()),
+            ("a stamp is wanted", |it| it.stamp_wanted = true),
+            ("more is to be removed", |it| it.removal_wanted = true),
+        ];
+        for (trouble, cause) in troubles {
+            let mut replica = idle_leader();
+            assert!(replica.may_be_calm(10));
+            cause(&mut replica);
+            assert!(!replica.may_be_calm(10), "{trouble}");
+        }
+    }
 
     #[test]
     fn ticks_do_not_pass_a_follower_by_that_counts_them_for_its_way() {
