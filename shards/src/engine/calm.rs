@@ -282,3 +282,48 @@ impl Core {
         true
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{settle, three_cores};
+    use super::*;
+
+    const SHARD: ShardId = ShardId(0);
+
+    #[test]
+    fn a_calm_follower_sees_each_tick_at_which_its_leader_is_late_with_reads_of_other_shards() {
+        let (mut engines, leader, now) = three_cores();
+        let clogged = BTreeSet::from([engines[leader].own.node]);
+        let follower = &mut engines[(leader + 1) % 3];
+        let mut visited = Vec::new();
+        follower.pass_calm_by(now.monotonic, &[], &BTreeSet::new(), &mut visited);
+        assert_eq!(visited, []);
+        follower.pass_calm_by(now.monotonic, &[], &clogged, &mut visited);
+        assert_eq!(visited, [SHARD]);
+    }
+
+    #[test]
+    fn a_calm_leader_is_told_that_there_is_no_room_for_another_snapshot() {
+        let (mut engines, leader, _) = three_cores();
+        let (to, engine) = (engines[(leader + 1) % 3].own, &mut engines[leader]);
+        assert!(engine.end_calm_turn(SHARD, &mut Outputs::default()));
+        for other in (1..=100).map(ShardId) {
+            engine.transfers.start(other, ReplicaId::new(to.node, 1), to, vec![], vec![], 0);
+        }
+        assert!(!engine.end_calm_turn(SHARD, &mut Outputs::default()));
+    }
+
+    #[test]
+    fn a_core_that_has_forgotten_the_leader_of_a_calm_shard_knows_it_by_the_next_heartbeat() {
+        let (mut engines, _, mut now) = three_cores();
+        let view = engines[0].router.view(SHARD);
+        for _ in 0..10 {
+            engines.iter_mut().for_each(|engine| engine.router.forget_leaders(SHARD));
+            for _ in 0..2 {
+                now.monotonic.0 += engines[0].config.tick.0;
+                settle(&mut engines, now);
+            }
+            assert!(engines.iter().all(|engine| engine.router.view(SHARD) == view));
+        }
+    }
+}

@@ -674,7 +674,7 @@ fn end_turn(engine: &mut Core, now: Now) -> Vec<OutFrame> {
 
 /// Lets three cores of as many nodes work until none has anything to say. Returns the sequence
 /// numbers of the requests that their turns have answered, in that order.
-fn settle(engines: &mut [Core], now: Now) -> Vec<u32> {
+pub(super) fn settle(engines: &mut [Core], now: Now) -> Vec<u32> {
     let mut outputs = Outputs::default();
     loop {
         let mut frames = Vec::new();
@@ -693,7 +693,7 @@ fn settle(engines: &mut [Core], now: Now) -> Vec<u32> {
 }
 
 /// Three cores of as many nodes with one shard, which of them leads it, and their time.
-fn three_cores() -> (Vec<Core>, usize, Now) {
+pub(super) fn three_cores() -> (Vec<Core>, usize, Now) {
     let (shard, core) = (ShardId(0), CoreIndex(0));
     let placement = Placement::new((1..=3).map(NodeId).collect(), 1).expect("a layout");
     let start = |node: u16| {
