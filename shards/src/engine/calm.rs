@@ -317,6 +317,8 @@ mod tests {
     fn a_core_that_has_forgotten_the_leader_of_a_calm_shard_knows_it_by_the_next_heartbeat() {
         let (mut engines, _, mut now) = three_cores();
         let view = engines[0].router.view(SHARD);
+        // To look for damage would end their calm.
+        engines.iter_mut().for_each(|engine| engine.config.scrub_bytes_per_second = 0);
         for _ in 0..10 {
             engines.iter_mut().for_each(|engine| engine.router.forget_leaders(SHARD));
             for _ in 0..2 {

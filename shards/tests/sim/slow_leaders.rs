@@ -111,6 +111,9 @@ fn idle_shards_leave_a_slow_node_at_the_same_moments_whether_they_are_calm_or_no
     let [with, without] = [CALM_TICKS_MAX, 0].map(|calm_ticks_max| {
         let options = Options { shards: 12, calm_ticks_max, scrub_bytes_per_second: 0, ..quiet() };
         let mut play = play(options);
+        play.stage.pass(30 * SECOND).expect("no violation");
+        let core = &play.stage.world.seat(at(1)).expect("it runs").core;
+        assert_eq!((0..12).all(|shard| core.is_calm(ShardId(shard))), calm_ticks_max > 0);
         write_beside(&mut play, Slow::Processor, &[1], NOTHING, 10 * SECOND);
         assert_eq!(led(&play), [0, 6, 6]);
         play.stage.world.trace()

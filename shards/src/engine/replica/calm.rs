@@ -184,7 +184,8 @@ mod tests {
     use super::super::tests::{id, journal_in_memory, leader, member, now, with_courier};
     use super::*;
     use crate::contract::Finding;
-    use crate::ids::{Nanos, NodeId};
+    use crate::engine::frames::Question;
+    use crate::ids::{Address, CoreIndex, Nanos, NodeId};
 
     /// A node answers a heartbeat, or whatever `change` makes of that.
     fn hear(replica: &mut Replica, node: u16, change: impl FnOnce(&mut Message)) {
@@ -215,11 +216,33 @@ mod tests {
         replica
     }
 
+    #[test]
+    fn a_leader_that_was_calm_has_counted_what_one_has_that_was_there() {
+        for ticks in 1..=2 {
+            let (mut absent, mut present) = (idle_leader(), idle_leader());
+            for replica in [&mut absent, &mut present] {
+                replica.raw.raft.election_elapsed = 0;
+            }
+            let mut calm = absent.calm(10);
+            for _ in 0..ticks {
+                assert!(calm.skip_tick(Nanos(1)));
+                with_courier(|courier| present.tick(now(), &[], courier));
+            }
+            absent.end_calm(&calm);
+            let [absent, present] = [absent, present].map(|it| {
+                let raft = &it.raw.raft;
+                let of_raft = (raft.election_elapsed, raft.heartbeat_elapsed(), raft.msgs.len());
+                format!("{:?}", (of_raft, it.follower_delays, it.silent_ticks, it.lease))
+            });
+            assert_eq!(absent, present);
+        }
+    }
+
     /// Seeds of the simulator seldom have just one of these on a shard that is idle.
     #[test]
     fn a_leader_is_not_calm_while_its_tick_has_anything_to_see_to() {
         type Cause = fn(&mut Replica);
-        let troubles: [(&str, Cause); 12] = [
+        let troubles: [(&str, Cause); 14] = [
             ("a follower lacks an entry", |it| {
                 it.raw.raft.mut_prs().get_mut(id(3).0).expect("a member").matched -= 1;
             }),
@@ -229,7 +252,16 @@ mod tests {
                 hear(it, 3, |answer| (answer.log_term, answer.index) = (90, 90));
             }),
             ("a node wants in", |it| it.note_join(NodeId(3), ReplicaId::new(NodeId(3), 2))),
-            ("a member is missing", |it| it.replication += 1),
+            ("the voters are not those of the layout", |it| it.replication -= 1),
+            ("a follower was starved", |it| {
+                hear(it, 3, |answer| (answer.log_term, answer.index) = (90, 90));
+                with_courier(|courier| it.tick_pacing(Nanos(1), courier));
+                hear(it, 3, |_| ());
+            }),
+            ("a follower asks", |it| {
+                let from = Address { node: NodeId(3), core: CoreIndex(0) };
+                it.take_question(from, Question { asker: id(3), attempt: 1 });
+            }),
             ("it hands over", |it| it.raw.raft.lead_transferee = Some(id(2).0)),
             ("it is damaged", |it| {
                 with_courier(|courier| _ = it.quarantine(Nanos(1), Finding::Damage, courier));
