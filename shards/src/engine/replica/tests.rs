@@ -327,11 +327,14 @@ fn a_leader_tells_of_a_wall_clock_that_is_far_from_its_shard_and_again_where_tha
     with_courier(|courier| {
         replica.tick(at(0), &[], courier);
         replica.end_turn(at(0), &mut journal, courier);
+        let mut pass_timeout = |replica: &mut Replica, now| {
+            (0..config().election_ticks).for_each(|_| replica.tick(now, &[], courier));
+        };
         // Its time begins anew with the first write.
-        replica.tick(at(100), &[], courier);
+        pass_timeout(&mut replica, at(100));
         replica.store.begin_entry(crate::store::Opening::at(at(0).wall));
         for ahead_s in [7, 8, 7, 8, 15, 16, 0, -9, -9] {
-            replica.tick(at(ahead_s), &[], courier);
+            pass_timeout(&mut replica, at(ahead_s));
         }
         let told = courier.events.iter().filter_map(|event| match event {
             crate::contract::Event::ClocksDiffer { wall_ahead_ms, .. } => Some(*wall_ahead_ms),
