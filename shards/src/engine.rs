@@ -521,7 +521,7 @@ impl Core {
         }
     }
 
-    /// Takes a Raft message the short way, if it is of members in step or calm. Says whether it was.
+    /// Takes a Raft message the short way, if it is of members in step or calm. Says if it was.
     #[inline]
     fn take_in_step(&mut self, from: NodeId, shard: ShardId, bytes: &[u8]) -> bool {
         let home = self.homes.get_mut(usize::from(shard.0)).and_then(Option::as_mut);
@@ -852,7 +852,7 @@ impl Core {
         home.is_dirty = self.work.end_part(shard);
         // A leader's leave to send snapshots is renewed in its turns.
         if may_be_calm && (!leads || self.transfers.has_room()) {
-            home.begin_calm(self.config.calm_ticks_max);
+            home.begin_calm(self.config.calm_ticks_max, &self.outbox);
         }
         if wants_removal && !home.is_removing {
             home.is_removing = true;

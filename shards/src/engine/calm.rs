@@ -20,6 +20,7 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::Core;
 use super::homes::Home;
+use super::outbox::Outbox;
 use super::raft_messages::Plain;
 use super::replica::{Replica, tell_delay};
 use crate::contract::{Lane, Outputs};
@@ -59,8 +60,8 @@ impl Resident {
     }
 
     /// Right behind a turn of a replica that [may be calm](Replica::may_be_calm).
-    pub fn begin_calm(&mut self, ticks_max: u32) {
-        self.calm = Some(self.replica.calm(ticks_max));
+    pub fn begin_calm(&mut self, ticks_max: u32, outbox: &Outbox) {
+        self.calm = Some(self.replica.calm(ticks_max, outbox));
     }
 
     #[cold]
@@ -118,7 +119,7 @@ pub struct Calm {
 #[derive(Clone, Copy, Debug)]
 pub enum Part {
     Follower {
-        /// Whether its answers have nothing to tell of other members.
+        /// Whether its answers have nothing to tell of its links.
         answers_plainly: bool,
     },
     Leader {
@@ -151,6 +152,12 @@ impl Calm {
     #[inline]
     pub fn leads(&self) -> bool {
         matches!(self.part, Part::Leader { .. })
+    }
+
+    /// Whether the usual heartbeats pass the replica by, and not only ticks.
+    #[inline]
+    pub fn takes_heartbeats(&self) -> bool {
+        !matches!(self.part, Part::Follower { answers_plainly: false })
     }
 
     /// Counts a tick in the replica's place, if that can do without. Returns whether it can.
@@ -217,6 +224,12 @@ impl Calm {
 }
 
 impl Core {
+    /// What stands in for the replica of `shard` on this core, if anything does.
+    #[inline]
+    pub(super) fn calm(&self, shard: ShardId) -> Option<&Calm> {
+        self.homes.get(usize::from(shard.0))?.as_ref()?.calm()
+    }
+
     /// Counts the tick for replicas that can do without it, and adds the other shards to `visited`.
     /// Returns what the logs of the former count for, in bytes. `avoid` lists the nodes that are
     /// about to stop, and `clogged` those that are late with reads which followers have left them.

@@ -119,12 +119,12 @@ impl Home {
     /// Lets something stand in for its replica, which [may be calm](Replica::may_be_calm), unless
     /// ticks have something to see to in the home.
     #[cold]
-    pub(super) fn begin_calm(&mut self, ticks_max: u32) {
+    pub(super) fn begin_calm(&mut self, ticks_max: u32, outbox: &Outbox) {
         if let Member::Replica(resident) = &mut self.member
             && self.astray_ticks == 0
             && self.rebuilding_since.is_none()
         {
-            resident.begin_calm(ticks_max);
+            resident.begin_calm(ticks_max, outbox);
         }
     }
 

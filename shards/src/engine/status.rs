@@ -67,10 +67,10 @@ impl Core {
         self.homes.get(usize::from(shard.0))?.as_ref().map(|home| home.id)
     }
 
-    /// Whether ticks and heartbeats pass the replica of `shard` on this core by.
+    /// Whether ticks pass the replica of `shard` on this core by.
     #[inline]
     pub fn is_calm(&self, shard: ShardId) -> bool {
-        matches!(self.homes.get(usize::from(shard.0)), Some(Some(home)) if home.calm().is_some())
+        self.calm(shard).is_some()
     }
 
     /// The store of this core's replica of `shard`, as far as that has applied its log; `None`

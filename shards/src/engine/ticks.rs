@@ -190,8 +190,7 @@ impl Core {
     fn announce_all(&mut self) {
         for place in 0..self.inhabited.len() {
             let shard = self.inhabited[place];
-            let calm = self.homes[usize::from(shard.0)].as_ref().and_then(Home::calm);
-            if calm.map_or_else(|| self.leads(shard), Calm::leads) {
+            if self.calm(shard).map_or_else(|| self.leads(shard), Calm::leads) {
                 self.announce(shard, self.router.view(shard));
             }
         }

@@ -13,6 +13,7 @@
 //! Invariant: nothing is changed, and nothing but time depends on what is asked for.
 
 use super::Core;
+use super::calm::Calm;
 use super::frames::Items;
 use super::homes::Member;
 use super::replica::Replica;
@@ -66,8 +67,8 @@ impl<S: Iterator<Item = ShardId>> Warming<S> {
 
     fn step(&mut self, core: &Core) {
         let [first, second, third] = self.window;
-        let is_calm = |shard: &ShardId| core.is_calm(*shard);
-        let third = third.filter(|shard| self.wants_calm || !is_calm(shard));
+        let is_passed_by = |shard| core.calm(shard).is_some_and(Calm::takes_heartbeats);
+        let third = third.filter(|&shard| self.wants_calm || !is_passed_by(shard));
         let fourth = self.shards.as_mut().and_then(Iterator::next);
         self.window = [second, third, fourth];
         if let Some(shard) = fourth {

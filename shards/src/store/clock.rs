@@ -90,7 +90,7 @@ impl ShardClock {
         Millis(u64::try_from(self.shard_ns / NANOS_PER_MILLI).unwrap_or(u64::MAX))
     }
 
-    /// The earliest moment of the monotonic clock at which [`running`](Self::running) can be `time`.
+    /// The earliest monotonic time at which [`running`](Self::running) can be `time`.
     pub fn comes_to(&self, time: Millis) -> Nanos {
         let left_ns = (u128::from(time.0) * NANOS_PER_MILLI).saturating_sub(self.shard_ns);
         Nanos(self.anchor_ns.saturating_add(u64::try_from(left_ns).unwrap_or(u64::MAX)))

@@ -102,7 +102,7 @@ pub struct Faults {
 }
 
 impl Faults {
-    /// Lets each strike so many times less often.
+    /// Lets those that seeds draw strike so many times less often.
     pub fn make_rarer(&mut self, times: u64) {
         let intervals = [
             &mut self.partition_every,
@@ -118,7 +118,6 @@ impl Faults {
             &mut self.disk_fail_every,
             &mut self.drain_every,
             &mut self.limit_every,
-            &mut self.flip_every,
         ];
         intervals.into_iter().for_each(|interval| *interval *= times);
         let shares = [&mut self.raft_drop, &mut self.raft_duplicate, &mut self.raft_delay];

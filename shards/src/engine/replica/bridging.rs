@@ -78,21 +78,19 @@ impl Replica {
     /// something is amiss.
     #[inline]
     pub fn tell_links(&self, outbox: &Outbox, message: &mut Message) {
-        if message.msg_type != MessageType::MsgHeartbeatResponse as i32 {
-            return;
-        }
-        let reach = self.reach(outbox);
-        let lacks_link = (reach.0.count_ones() as usize) < self.nodes.len();
-        if lacks_link || self.is_asked_by_third(message.to) {
-            message.priority = reach.0;
+        if message.msg_type == MessageType::MsgHeartbeatResponse as i32
+            && self.has_links_to_tell(outbox, message.to)
+        {
+            message.priority = self.reach(outbox).0;
         }
     }
 
-    /// Whether it has lately heard from another member than `leader`.
-    pub(super) fn is_asked_by_third(&self, leader: u64) -> bool {
+    /// Whether it lacks a link, or has lately heard from another member than `leader`.
+    pub(super) fn has_links_to_tell(&self, outbox: &Outbox, leader: u64) -> bool {
         let (leader, lately) = (ReplicaId(leader).node(), self.absent_ticks());
-        (self.nodes.iter().zip(&self.silent_ticks))
-            .any(|(&node, &ticks)| node != leader && node != self.me.node() && ticks < lately)
+        let is_asked = (self.nodes.iter().zip(&self.silent_ticks))
+            .any(|(&node, &ticks)| node != leader && node != self.me.node() && ticks < lately);
+        is_asked || (self.reach(outbox).0.count_ones() as usize) < self.nodes.len()
     }
 
     /// A leader takes them from a message that has come from one of the shard's nodes.

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::touching::TOUCHES_PER_TICK;
 use super::{Replica, SILENT_TICKS_MAX, heartbeat_ticks};
 use crate::engine::calm::{Calm, PARTNERS_MAX, Part, Partner};
+use crate::engine::outbox::Outbox;
 use crate::ids::{Index, ReplicaId, Term};
 
 impl Replica {
@@ -25,7 +26,7 @@ impl Replica {
 
     /// What stands in for one that [may be calm](Self::may_be_calm).
     #[cold]
-    pub fn calm(&self, ticks_max: u32) -> Calm {
+    pub fn calm(&self, ticks_max: u32, outbox: &Outbox) -> Calm {
         let raft = &self.raw.raft;
         let elapsed_ticks = raft.election_elapsed as u32;
         // No election timeout is shorter, and the tick that ends one has to be seen.
@@ -37,7 +38,9 @@ impl Replica {
             term: Term(raft.term),
             commit: self.applied.0,
             lacked_from: self.lacked_from,
-            part: Part::Follower { answers_plainly: !self.is_asked_by_third(raft.leader_id) },
+            part: Part::Follower {
+                answers_plainly: !self.has_links_to_tell(outbox, raft.leader_id),
+            },
             partners: [Some(Partner::new(ReplicaId(raft.leader_id), elapsed_ticks)), None],
             silent_ticks_max: before_timeout,
             skipped_ticks: 0,
@@ -223,12 +226,14 @@ mod tests {
             for replica in [&mut absent, &mut present] {
                 replica.raw.raft.election_elapsed = 0;
             }
-            let mut calm = absent.calm(10);
-            for _ in 0..ticks {
-                assert!(calm.skip_tick(Nanos(1)));
-                with_courier(|courier| present.tick(now(), &[], courier));
-            }
-            absent.end_calm(&calm);
+            with_courier(|courier| {
+                let mut calm = absent.calm(10, courier.outbox);
+                for _ in 0..ticks {
+                    assert!(calm.skip_tick(Nanos(1)));
+                    present.tick(now(), &[], courier);
+                }
+                absent.end_calm(&calm);
+            });
             let [absent, present] = [absent, present].map(|it| {
                 let raft = &it.raw.raft;
                 let of_raft = (raft.election_elapsed, raft.heartbeat_elapsed(), raft.msgs.len());
