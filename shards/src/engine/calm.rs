@@ -11,7 +11,8 @@
 //! - It is then as if it had been there. It votes and campaigns no earlier, which a
 //!   [lease](super::lease) rests on, and no later. Nobody outside the core can tell a difference.
 //! - It does without a bounded number of ticks in a row. What [`Replica::may_be_calm`] forgets
-//!   comes late by that much, and not never; the simulator notices it (`tests/sim/calm.rs`).
+//!   comes late by that much, and not never. The simulator notices that where its seeds have the
+//!   case (`tests/sim/calm.rs`); a rare one needs a test of its own.
 
 use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};

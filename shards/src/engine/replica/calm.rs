@@ -105,10 +105,7 @@ impl Replica {
     /// told of no trouble.
     fn leads_calmly(&self) -> bool {
         let raft = &self.raw.raft;
-        let is_settled = self.rank == 0
-            && self.applied.1 == Term(raft.term)
-            && raft.lead_transferee.is_none()
-            && !self.is_quarantined();
+        let is_settled = self.rank == 0 && raft.lead_transferee.is_none() && !self.is_quarantined();
         let lacks_nothing = |(&id, progress): (&u64, &raft::Progress)| {
             progress.matched == self.applied.0.0
                 && self.applies_in_time(id)

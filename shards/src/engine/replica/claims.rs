@@ -41,7 +41,7 @@ pub(super) struct Claims {
     /// The one among them whose claim is proposed.
     holder: Option<Claimant>,
     /// A tick before the first that has seen any: for what a write has waited before, they are not
-    /// to blame. The last tick without any may be long ago for one that was a calm follower.
+    /// to blame. The last tick without any may be long ago for one that was calm.
     claimed_since: Option<Nanos>,
     rests_until: Option<Nanos>,
     request_deadline: Nanos,

@@ -252,7 +252,7 @@ impl Replica {
 
     /// Whether a follower has said anything lately.
     pub(super) fn is_heard(&self, id: u64) -> bool {
-        self.rank_of(id).is_some_and(|rank| self.silent_ticks[rank] < ABSENT_TICKS_MIN)
+        self.silence_of(id) < ABSENT_TICKS_MIN
     }
 }
 

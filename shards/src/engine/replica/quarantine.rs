@@ -346,8 +346,7 @@ impl Replica {
         let is_whole = conf.learners.is_empty() && conf.voters.len() == self.replication;
         let is_well = |id: u64| {
             let stays = !avoid.contains(&ReplicaId(id).node());
-            let is_there =
-                self.rank_of(id).is_some_and(|rank| self.silent_ticks[rank] <= PRESENT_TICKS_MAX);
+            let is_there = self.silence_of(id) <= PRESENT_TICKS_MAX;
             stays && (id == self.me.0 || is_there && self.keeps_up(id))
         };
         // One that has forgotten something answers nothing, so it has to go before any other can.
@@ -361,8 +360,7 @@ impl Replica {
     pub(super) fn keeps_up(&self, id: u64) -> bool {
         let last = self.raw.raft.raft_log.last_index();
         // raft-rs' own mark of activity is cleared in every election timeout, and says little.
-        let is_heard =
-            self.rank_of(id).is_some_and(|rank| self.silent_ticks[rank] <= super::SILENT_TICKS_MAX);
+        let is_heard = self.silence_of(id) <= super::SILENT_TICKS_MAX;
         is_heard
             && self.raw.raft.prs().get(id).is_some_and(|progress| {
                 let is_served = progress.state == ProgressState::Replicate
